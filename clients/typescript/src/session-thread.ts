@@ -16,6 +16,7 @@ export interface ThreadData {
 export type SessionEvent =
   | { event: "ready" }
   | { event: "stop"; delivery: string; reason: Stopped["reason"] }
+  | { event: "drain" }
   | { event: "ending"; inMs: number; receivedAt: number }
   | { event: "broken"; message: string; code?: string };
 

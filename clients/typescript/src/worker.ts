@@ -2,7 +2,8 @@ import { once, setMaxListeners } from "node:events";
 import { POLL_MS } from "./connection.js";
 import { type Definitions, Delivery } from "./delivery.js";
 import { isQueueMissing, Rejected, Stopped } from "./errors.js";
-import { randomId, rejectUnknown } from "./message.js";
+import { randomId } from "./message.js";
+import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { newReports, type Outcome, type Reports, settle } from "./reports.js";
 import type { SessionEvent } from "./session-thread.js";
@@ -12,6 +13,7 @@ import type * as wire from "./wire.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 const ECHO_MS = 500;
+const EXIT_MS = 2000;
 const CONCURRENCY_MAX = 65_535;
 /** The most jobs in one response. */
 const RECEIVE_JOBS = 32;
@@ -52,15 +54,16 @@ export class Worker {
   #unsettled = 0;
   #lastAck?: Promise<void>;
   #isPlanned = false;
+  #isDisconnected = false;
 
   constructor(
     private readonly queue: RemoteQueue,
     private readonly definitions: Definitions,
     options: WorkOptions,
   ) {
+    checkOptions(options, ["concurrency", "signal", "drainTimeoutMs"]);
     const usual = Number(process.env.WAYBILL_CONCURRENCY || 1);
-    const { concurrency = usual, signal, drainTimeoutMs = Infinity, ...unknown } = options;
-    rejectUnknown(unknown, "WorkOptions");
+    const { concurrency = usual, signal, drainTimeoutMs = Infinity } = options;
     if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > CONCURRENCY_MAX) {
       throw new RangeError(`concurrency must be a whole number from 1 to ${CONCURRENCY_MAX}`);
     }
@@ -76,6 +79,9 @@ export class Worker {
     if (this.#signal?.aborted) return;
     let first: { cause: unknown; at: number } | undefined;
     const onSignal = (cause: unknown) => {
+      if (!first && !this.#signal && this.#running.size > 0 && this.#drainTimeoutMs > 0) {
+        this.#log("finishes its running jobs; interrupt again to stop them");
+      }
       first ??= { cause, at: performance.now() };
       // `npm start` passes on a Ctrl-C that this process has also got from the terminal.
       if (cause === first.cause && performance.now() < first.at + ECHO_MS) this.#drain();
@@ -91,6 +97,17 @@ export class Worker {
     this.#signal?.removeEventListener("abort", onSignal);
     for (const name of SIGNALS) process.off(name, onSignal);
     if (this.#failure) throw this.#failure;
+    if (first && !this.#signal) setTimeout(() => this.#logLateExit(), EXIT_MS).unref();
+  }
+
+  /** The worker has caught a signal that would have ended, say, a web server in this process. */
+  #logLateExit(): void {
+    if (SIGNALS.some((name) => process.listenerCount(name) > 0)) return;
+    this.#log("has stopped, but its process goes on; close your servers and pools after work()");
+  }
+
+  #log(text: string): void {
+    this.queue.connection.warn(`a worker of ${this.queue.name} ${text}`);
   }
 
   async #start(): Promise<void> {
@@ -100,7 +117,7 @@ export class Worker {
     if (this.#state !== "starting") return;
     const { functions, schedules } = this.definitions;
     if (schedules.size === 0 && ![...functions.values()].some((it) => it.hasHandler)) {
-      queue.connection.warn(`a worker of ${queue.name} has no handlers; import the jobs first`);
+      this.#log("has no handlers; import the jobs first");
     }
     this.#session = new Session(
       queue,
@@ -117,20 +134,34 @@ export class Worker {
   }
 
   #onEvent(event: SessionEvent): void {
-    if (event.event === "ready" && this.#state === "starting") {
-      this.#state = "working";
-      this.#plan();
+    if (event.event === "ready") {
+      this.#onReady();
     } else if (event.event === "stop") {
       for (const [job, name] of this.#running) {
         if (name === event.delivery) this.#stop(job, event.reason);
       }
+    } else if (event.event === "drain") {
+      this.#drain();
     } else if (event.event === "ending") {
       const leftMs = event.receivedAt + event.inMs - Date.now();
       this.#after(leftMs - STOP_BEFORE_END_MS, () => this.#stopJobs());
     } else if (event.event === "broken") {
+      this.#isDisconnected = true;
       if (event.code && !isQueueMissing(event)) this.#fail(new Rejected(event.code, event.message));
       else this.queue.connection.warnRarely(`retrying: ${event.message}`);
     }
+  }
+
+  #onReady(): void {
+    const { connection, name } = this.queue;
+    if (this.#state === "starting") {
+      connection.warn(`worker ${this.#session?.name} works on queue ${name}`);
+      this.#state = "working";
+      this.#plan();
+    } else if (this.#isDisconnected) {
+      connection.warnRarely(`a worker of ${name} is connected again`);
+    }
+    this.#isDisconnected = false;
   }
 
   #stop(job: Delivery, reason: Stopped["reason"]): void {
@@ -209,9 +240,7 @@ export class Worker {
   readonly #fail = (error: unknown): void => {
     if (this.#end.signal.aborted || this.#failure) return;
     this.#failure = error as Error;
-    this.queue.connection.warn(
-      `a worker of ${this.queue.name} finishes its jobs and stops: ${String(error)}`,
-    );
+    this.#log(`finishes its jobs and stops: ${String(error)}`);
     this.#drain();
   };
 

@@ -26,18 +26,12 @@ async function freeAddress(): Promise<string> {
   return `127.0.0.2:${port}`;
 }
 
-async function cluster(t: TestContext) {
+async function cluster(t: TestContext, variables: object = {}) {
   const started: Process[] = [];
   const start = async (program: string, address: string, settings: object) => {
     const admin = await freeAddress();
-    const process = new Process(join(PROGRAMS, program), [
-      "--config",
-      configFile(settings),
-      "--listen",
-      address,
-      "--admin-listen",
-      admin,
-    ]);
+    const args = ["--config", configFile(settings), "--listen", address, "--admin-listen", admin];
+    const process = new Process(join(PROGRAMS, program), args, variables);
     started.push(process);
     await until(() =>
       fetch(`http://${admin}/readyz`).then(
@@ -160,4 +154,11 @@ it("joins results that exceed one response", async (t) => {
     .send();
   await queue.drain();
   assert.equal(await run.result(), 6_000_000);
+});
+
+it("ends a worker that starts in a deleted pod", async (t) => {
+  const pod = { WAYBILL_DRAIN_SOCKET: `test-${process.pid}`, WAYBILL_ANNOUNCE_DELETION: "true" };
+  const { scene } = await cluster(t, pod);
+  await new Process(join(PROGRAMS, "waybill-sidecar"), ["--stop-deliveries"], pod).succeeds();
+  await scene.spawn(JOINER).succeeds();
 });

@@ -192,10 +192,16 @@ class Worker:
             self._early_stops[data["delivery"]] = data["reason"]
             if len(self._early_stops) > EARLY_STOPS_MAX:
                 del self._early_stops[next(iter(self._early_stops))]
+        elif event == "drain":
+            self._on_pod_deleted()
         elif event == "ending":
             self.loop.call_later(data["inMs"] / 1000 - BEFORE_END_S, self._stop_jobs)
         elif event == "rejected":
             self._fail(Rejected(data["message"], data["code"]))
+
+    def _on_pod_deleted(self) -> None:
+        """The worker may have had its SIGTERM too, so this is no interrupt."""
+        self._drain()
 
     def _drain(self) -> None:
         if not self._is_draining and self._drain_timeout is not None:

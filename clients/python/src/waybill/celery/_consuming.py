@@ -16,7 +16,7 @@ from .._errors import Unavailable
 from .._outcomes import Fail, nack_for
 from .._wire import Fields, log
 from . import _loop
-from ._envelope import to_message
+from ._envelope import CHECKPOINT, to_message
 from ._intake import ACK, RELEASE, Intake, Lane, Lease
 from ._mailbox import Mailbox
 from ._server import Server
@@ -30,6 +30,7 @@ class Owner(Protocol):
     def capacity(self) -> int: ...
     def patience(self) -> float: ...
     def on_consume(self, queue: str, settings: Fields) -> None: ...
+    def on_pod_deleted(self) -> None: ...
 
 
 class Message(virtual.Message):
@@ -42,7 +43,7 @@ class ConsumingChannel(virtual.Channel):
         super().__init__(connection, **options)
         self.owner: Owner | None = None
         self._transport, self._process = connection, os.getpid()
-        self._prefetch, self._intake = 0, Intake(self._limit)
+        self._prefetch, self._intake = 0, Intake(self._limit, self._on_pod_deleted)
         self._unacked: dict[str, Message] = {}
         self._cancellers: dict[str, Callable[[], object]] = {}
         self._getters: dict[str, Lane] = {}
@@ -153,6 +154,10 @@ class ConsumingChannel(virtual.Channel):
         """Without a prefetch count, a consumer gets one more message whenever it waits for one."""
         return self._prefetch or len(self._unacked) + int(self._transport.is_draining)
 
+    def _on_pod_deleted(self) -> None:
+        if self.owner:
+            self.owner.on_pod_deleted()
+
     def _mailbox(self, queue: str) -> Mailbox | None:
         mailboxes: dict[str, Mailbox] = self._transport.mailboxes
         return mailboxes.get(queue) or self.server.reply_queues.get(queue)
@@ -198,6 +203,8 @@ class ConsumingChannel(virtual.Channel):
         try:
             raw = to_message(lease.delivery.message, queue)
             raw["properties"]["delivery_tag"] = lease.handle
+            if checkpoint := raw["properties"].pop(CHECKPOINT, None):
+                lease.inherit(checkpoint)
             if lease.job.attempt > 1:
                 raw["properties"]["delivery_info"]["redelivered"] = True
             message = Message(raw, channel=self)

@@ -6,6 +6,7 @@ Everything here runs on the background loop, except `Lease.settle`.
 import asyncio
 import concurrent.futures
 import contextlib
+import json
 import os
 from collections.abc import Callable
 
@@ -41,6 +42,13 @@ class Lease(Attempt):
         self.on_stop: Callable[[], None] | None = None
         self.reported = concurrent.futures.Future[None]()
         self._hand_over, self._outcome, self._has_outcome = hand_over, RELEASE, asyncio.Event()
+
+    def inherit(self, checkpoint: str) -> None:
+        """Begins with the checkpoint of an earlier job, unless this job has saved its own."""
+        if not self._message.get("checkpoint"):
+            self.delivery.checkpoint.set(json.loads(checkpoint))
+            # A child process of the pool gets only the message.
+            self._message["checkpoint"] = self.delivery.checkpoint.text()
 
     def settle(self, outcome: Outcome) -> None:
         """The first outcome stands."""
@@ -79,8 +87,8 @@ class Lease(Attempt):
 class Intake:
     """The lanes of one of kombu's channels. They take turns at its slots."""
 
-    def __init__(self, limit: Callable[[], int]) -> None:
-        self.limit = limit
+    def __init__(self, limit: Callable[[], int], on_pod_deleted: Callable[[], None]) -> None:
+        self.limit, self.on_pod_deleted = limit, on_pod_deleted
         self.lanes: dict[Lane, asyncio.Task[None]] = {}
         self.changed, self._turn = asyncio.Event(), asyncio.Lock()
 
@@ -154,6 +162,9 @@ class Lane(Worker):
 
     def _check_functions(self) -> None:
         """The functions are Celery's."""
+
+    def _on_pod_deleted(self) -> None:
+        self._intake.on_pod_deleted()
 
     def _create_attempt(self, delivery: Delivery) -> Lease:
         return Lease(delivery, self._hand_over or (lambda _: None))

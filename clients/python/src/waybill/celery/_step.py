@@ -83,6 +83,11 @@ class Step(bootsteps.StartStopStep):
                 *(longest, queue, timeout_s, name_of(queue), longest + 60),
             )
 
+    def on_pod_deleted(self) -> None:
+        """Begins a warm shutdown, with the exit code 0."""
+        if not (is_set(state.should_stop) or is_set(state.should_terminate)):
+            state.should_stop = 0
+
     def _adapt_tasks(self) -> None:
         for task in self._app.tasks.values():
             own = symbol_by_name(task.Request)
