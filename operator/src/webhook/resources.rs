@@ -87,10 +87,14 @@ pub(super) fn resources(
 fn reserved(pod: &Value, name: &str, limit: i128) -> i128 {
     let is_worker = pod["metadata"]["labels"][QUEUE_LABEL].is_string();
     let jobs = i128::from(stated_concurrency(pod).ok().flatten().unwrap_or(1));
+    // A web application gets two containers, which together should not outweigh it.
+    let half = sum(pod, "limits", name).unwrap_or(limit) / 2;
     match name {
-        "cpu" if is_worker => (limit / 4).max(100),
-        // Each job may have a few copies of the largest body.
-        "memory" if is_worker => limit.min((16 * jobs).max(128) * MEBIBYTE),
+        "cpu" if is_worker => (limit / 4).max(half.min(100)),
+        // Each job may have a few copies of the largest body and result.
+        "memory" if is_worker => {
+            limit.min(((64 + 20 * jobs) * MEBIBYTE).max(half.min(128 * MEBIBYTE)))
+        }
         _ => limit,
     }
 }

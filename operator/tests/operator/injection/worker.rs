@@ -99,7 +99,7 @@ async fn a_worker_repeats_the_probes_and_delays_the_signal_of_its_application() 
 async fn a_guaranteed_worker_reserves_less_only_with_the_label() {
     let webhook = Webhook::new(json!({}));
     webhook.rig.rig.api.put(&group("renderers", json!({})));
-    for (concurrency, memory) in [("1", "128Mi"), ("16", "256Mi"), ("1024", "512Mi")] {
+    for (concurrency, memory) in [("1", "128Mi"), ("16", "384Mi"), ("1024", "512Mi")] {
         let mut pod = web_application(&[]);
         pod["metadata"]["annotations"]["waybill.dev/concurrency"] = json!(concurrency);
         pod["spec"]["containers"][0]["resources"]["limits"] = json!({ "cpu": 1, "memory": "1Gi" });
@@ -113,6 +113,21 @@ async fn a_guaranteed_worker_reserves_less_only_with_the_label() {
                 json!({ "limits": { "cpu": "250m", "memory": memory } })
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn a_small_guaranteed_worker_does_not_triple() {
+    let webhook = Webhook::new(json!({}));
+    webhook.rig.rig.api.put(&group("renderers", json!({})));
+    let mut pod = web_application(&[]);
+    pod["metadata"]["labels"]["waybill.dev/queue"] = json!("renderers");
+    pod["metadata"]["annotations"]["waybill.dev/concurrency"] = json!("1");
+    pod["spec"]["containers"][0]["resources"]["limits"] =
+        json!({ "cpu": "100m", "memory": "128Mi" });
+    let spec = webhook.ask("default", &pod).await.0["spec"].take();
+    for added in [&spec["initContainers"][0], &spec["containers"][1]] {
+        assert_eq!(added["resources"], json!({ "limits": { "cpu": "50m", "memory": "84Mi" } }));
     }
 }
 
