@@ -1,4 +1,4 @@
-//! Names the pods that do not begin to work, or do not end; pure.
+//! Names the pods that do not begin to work, work with another concurrency, or do not end; pure.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,10 @@ use kube::api::ObjectMeta;
 
 use super::plan::{Stage, Worker};
 use super::pods::ObservedWorkload;
+use super::residents::Residents;
 use crate::api::{GroupWarning, QUEUE_LABEL};
 use crate::manifests::SIDECAR;
+use crate::manifests::injectable::CONCURRENCY;
 use crate::manifests::worker::{PREFIX, WORKER};
 use crate::reconcile::pods::container_failure;
 
@@ -26,6 +28,8 @@ pub(super) struct Symptoms {
     stuck: Option<(i64, String)>,
     /// The problems of the application's containers, each with its start if it runs again.
     failures: Vec<(Option<i64>, String)>,
+    /// The concurrency that a pod with the label of a job queue was given.
+    concurrency: Option<u64>,
 }
 
 impl Symptoms {
@@ -47,7 +51,9 @@ impl Symptoms {
         let is_labelled = pod.labels.iter().any(|labels| labels.contains_key(QUEUE_LABEL));
         let application = containers.iter().copied().filter(|it| is_labelled && it.name != WORKER);
         let failures = application.filter_map(failure).collect();
-        Self { stopping, stuck: stuck(pod, &containers), failures }
+        let given = pod.annotations.as_ref().filter(|_| is_labelled);
+        let concurrency = given.and_then(|all| all.get(CONCURRENCY)?.parse().ok());
+        Self { stopping, stuck: stuck(pod, &containers), failures, concurrency }
     }
 }
 
@@ -87,7 +93,7 @@ fn stuck(pod: &ObjectMeta, containers: &[&ContainerStatus]) -> Option<(i64, Stri
     let setting = |name: &str| pod.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
     let problem = format!(
         "its worker finds no handler at port {} and path {}; correct them, or see the reason in \
-         the pod's events",
+         the pod's events or the log of {WORKER}",
         setting("port")?,
         setting("path")?
     );
@@ -144,6 +150,39 @@ impl Absences {
     }
 }
 
+/// The time since which each pod has had another concurrency than it was given.
+#[derive(Debug, Default)]
+pub(super) struct Overrides(BTreeMap<String, i64>);
+
+impl Overrides {
+    /// Warns of a lasting difference. The sum of a pod also differs while its processes start.
+    pub(super) fn check(
+        &mut self,
+        pods: &[Worker],
+        residents: &Residents,
+        now_ms: i64,
+    ) -> Option<GroupWarning> {
+        let (before, mut message) = (std::mem::take(&mut self.0), None);
+        for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+            let (name, slots) = (&pod.name, residents.load(pod).slots);
+            let Some(given) = pod.symptoms.concurrency.filter(|it| slots > 0 && *it != slots)
+            else {
+                continue;
+            };
+            let since_ms = before.get(name).copied().unwrap_or(now_ms);
+            self.0.insert(name.clone(), since_ms);
+            if message.is_none() && now_ms - since_ms >= PATIENCE_MS {
+                message = Some(format!(
+                    "the pod {name} has a concurrency of {slots}, but scaling counts on {given}: \
+                     remove the number from the worker's code or command, or set the JobQueue's \
+                     workers.concurrency to {slots}"
+                ));
+            }
+        }
+        message.map(|message| GroupWarning::new("ConcurrencyDiffers", message))
+    }
+}
+
 /// Returns the warnings about a workload as it was at `observed_ms`.
 pub(super) fn warnings(
     workload: &ObservedWorkload,
@@ -170,7 +209,8 @@ pub(super) fn warnings(
         let message = format!(
             "the pod {} is deleted and has no job, but its container {container} still runs: \
              unless its node is down, make the application exit on SIGTERM, which the first \
-             process of a container ignores by default",
+             process of a container ignores by default; if it does, see in the log of {SIDECAR} \
+             whether a broker is unreachable",
             pod.name
         );
         let is_idle = last_jobs.0.get(&pod.name).copied().is_none_or(is_overdue);

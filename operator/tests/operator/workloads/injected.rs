@@ -2,6 +2,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
+use waybill_protocol::remoting::codes::request;
 
 use super::Farm;
 use crate::injection::Webhook;
@@ -146,4 +147,21 @@ async fn unlabelled_workers_of_a_job_queue_are_told_its_label() {
     farm.rig.api.edit(GROUPS, "billing", |it| it["spec"]["jobQueue"] = json!(true));
     farm.edit_template("metadata", json!({}));
     farm.assert_names("WorkerDiffers", "no label waybill.dev/queue: billing").await;
+}
+
+#[tokio::test]
+async fn a_pod_with_another_concurrency_than_it_was_given_is_named() {
+    let mut farm = Farm::new("default", 1).await;
+    let pop = "consumerGroup=billing topic=orders queueId=-1 maxMsgNums=1 invisibleTime=600000 \
+               pollTime=0 bornTime=0 initMode=0 clientId=w-0@1@0 clientSlots=2";
+    let warning = json!("ConcurrencyDiffers");
+    for (given, is_named) in [("4", false), ("4", true), ("1", true), ("2", false)] {
+        farm.rig.api.edit("pods", "w-0", |pod| {
+            pod["metadata"]["labels"]["waybill.dev/queue"] = json!("billing");
+            pod["metadata"]["annotations"]["waybill.dev/concurrency"] = json!(given);
+        });
+        // Even an empty receive makes it a member.
+        farm.call(0, request::POP_MESSAGE, pop).await;
+        assert_eq!(farm.warnings().await.contains(&warning), is_named, "{}", farm.status());
+    }
 }
