@@ -72,6 +72,13 @@ impl Sidecar {
         self.container["lifecycle"] = json!({ "preStop": { "exec": { "command": command } } });
     }
 
+    /// Lets the sidecar pass that hook on to the workers, which may have missed their SIGTERM.
+    pub(crate) fn announce_deletion(&mut self) {
+        if let Some(variables) = self.container["env"].as_array_mut() {
+            variables.push(json!({ "name": "WAYBILL_ANNOUNCE_DELETION", "value": "true" }));
+        }
+    }
+
     /// Probes from inside the pod, since a mesh with strict mutual TLS rejects the kubelet.
     pub(crate) fn probe_by_command(&mut self, ports: Ports) {
         for kind in ["startupProbe", "livenessProbe"] {

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::environment::Imports;
 use super::lookup::Lookup;
 use super::resources::{ranged, resources};
-use super::{patch, queue, quota};
+use super::{patch, queue, quota, shutdown};
 use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
 use crate::manifests::injectable::{
     check_pod, choose_ports, has, is_application, is_mesh_proxy, is_optional, items,
@@ -162,6 +162,11 @@ fn sidecar(
         )?;
     if stops_deliveries(pod)? {
         sidecar.stop_deliveries_on_deletion();
+        // A worker that exits would cut short the hook of its own container.
+        let may_exit = asks_for_worker(pod) || !shutdown::has_own_hook(pod);
+        if may_exit && pod["metadata"]["labels"][QUEUE_LABEL].is_string() {
+            sidecar.announce_deletion();
+        }
     }
     if pod_containers(pod).any(is_mesh_proxy) {
         sidecar.probe_by_command(ports);

@@ -8,6 +8,7 @@ use tracing::warn;
 use super::injection::injected;
 use super::json::difference;
 use super::patch::record_omission;
+use crate::api::QUEUE_LABEL;
 use crate::manifests::SIDECAR;
 use crate::manifests::injectable::{NEED, has, is_mirror, is_optional};
 use crate::metrics::Admission;
@@ -52,10 +53,11 @@ fn without_sidecar(
     }
     let is_ours = is_pod(pod) && !is_mirror(pod) && namespace.is_some_and(|it| scope.has(it));
     if is_ours && !is_optional(pod) {
-        let message = format!(
-            "this pod cannot get its sidecar: {reason}. To start without one, annotate the pod \
-             with {NEED}: optional"
-        );
+        let mut message = format!("this pod cannot get its sidecar: {reason}");
+        // A job queue's worker would be of no use without one.
+        if pod["metadata"]["labels"][QUEUE_LABEL].is_null() {
+            message += &format!(". To start without one, annotate the pod with {NEED}: optional");
+        }
         response["allowed"] = json!(false);
         response["status"] = json!({ "code": 403, "reason": "Forbidden", "message": message });
         return (Vec::new(), Admission::Rejected);

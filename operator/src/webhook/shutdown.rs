@@ -15,13 +15,16 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 const PORT_USERS: [&str; 5] =
     ["startupProbe", "readinessProbe", "livenessProbe", "lifecycle/postStart", "lifecycle/preStop"];
 
+/// Returns whether a container of the application has a `preStop` hook.
+pub(super) fn has_own_hook(pod: &Value) -> bool {
+    let has_hook = |it: &Value| is_application(it) && it["lifecycle"]["preStop"].is_object();
+    items(&pod["spec"]["containers"]).any(has_hook)
+}
+
 /// Makes all containers of `pod` wait for `worker`, which is not among them yet.
 pub(super) fn delay_signals(pod: &mut Value, worker: &mut Worker) {
-    let has_hook = |it: &Value| is_application(it) && it["lifecycle"]["preStop"].is_object();
     // Pods with only annotations keep their shape, and the group warns of their hook.
-    if pod["metadata"]["labels"][QUEUE_LABEL].is_string()
-        && items(&pod["spec"]["containers"]).any(has_hook)
-    {
+    if pod["metadata"]["labels"][QUEUE_LABEL].is_string() && has_own_hook(pod) {
         return make_native_sidecars(pod, &mut worker.container);
     }
     let hook = json!({ "httpGet": { "path": "/drained", "port": worker.hook_port } });

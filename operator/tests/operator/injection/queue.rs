@@ -131,3 +131,16 @@ async fn an_application_with_its_own_hook_outlasts_its_worker_as_a_native_sideca
     assert_eq!(pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"], "app");
     assert_eq!(webhook.ask("default", &pod).await.0, pod, "a second review changes nothing");
 }
+
+#[tokio::test]
+async fn a_deletion_is_announced_to_labelled_workers_without_a_hook_of_their_own() {
+    let webhook = Webhook::new(json!({}));
+    webhook.put_queue(json!({}));
+    let (mut hooked, mut unlabelled) = (labelled("renders"), labelled("renders"));
+    hooked["spec"]["containers"][0]["lifecycle"]["preStop"] = json!({ "sleep": { "seconds": 9 } });
+    unlabelled["metadata"]["labels"] = json!({ "waybill.dev/inject": "edge" });
+    for (pod, is_announced) in [(labelled("renders"), true), (hooked, false), (unlabelled, false)] {
+        let sidecar = webhook.ask("default", &pod).await.0["spec"]["initContainers"][0].take();
+        assert_eq!(variable(&sidecar, "WAYBILL_ANNOUNCE_DELETION") == "true", is_announced);
+    }
+}

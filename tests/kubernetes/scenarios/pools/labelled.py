@@ -7,7 +7,7 @@ import time
 from house import Cluster, check, is_ready, wait_for
 
 from ..shop import make_namespace
-from .pool import CALM, CLIENTS, LABEL, PATIENCE_S, PYTHON, SERVERS, WORKERS, Pool, Shape
+from .pool import CALM, CLIENTS, COMMANDS, LABEL, PATIENCE_S, PYTHON, SERVERS, WORKERS, Pool, Shape
 
 VERSION, BROKER = "waybill.dev/v1alpha1", {"brokerRef": {"name": "main"}}
 GUNICORN = [PYTHON, "-m", "gunicorn", "--bind=:8080", "--threads=4", "slow_start"]
@@ -15,6 +15,14 @@ HANDLER = {"port": 8080, "path": "/job"}
 # gunicorn ends its requests this long after SIGTERM.
 GRACEFUL_TIMEOUT_S = 30
 JOB = "import json, sys, pool_job; pool_job.work(**json.load(sys.stdin), attempt=1)"
+# A first process without a handler for SIGTERM, which becomes the worker once there is a file.
+SLOW_START = """
+import os, sys, time
+open("starting", "w").close()
+while not os.path.exists("go"):
+    time.sleep(0.2)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
 
 
 def program() -> str:
@@ -24,7 +32,8 @@ def program() -> str:
 def start_servers(cluster: Cluster, namespace: str) -> None:
     """The check calls the Proxy `main`. The only one that injects sidecars requires keys."""
     make_namespace(cluster, namespace)
-    cluster.apply(SERVERS % 1, namespace)
+    # A busy node divides its CPU by requests, and a starved broker fails its liveness probe.
+    cluster.apply(SERVERS.replace("20m", "60m", 1) % 1, namespace)
     cluster.api.patch("proxies", namespace, "main", {"spec": {"injection": {"enabled": False}}})
     spec = BROKER | {"replicas": 0, "accessControl": {"authentication": True}}
     head = {"apiVersion": VERSION, "kind": "Proxy", "metadata": {"name": "keyed"}}
@@ -70,6 +79,18 @@ class Workers(Pool):
     def await_mention(self, kind: str, text: str) -> None:
         self.wait(f"the {kind} say {text!r}", lambda: self.mentions(kind, text), 2)
 
+    def await_reason(self, text: str) -> None:
+        """The kubelet drops a pod's events after the first 25, which a slow start uses up."""
+        logs = ["logs", "-n", self.namespace, "-l", f"app={self.name}", "-c", "waybill-worker"]
+
+        def is_named() -> bool:
+            return self.mentions("events", text) or text in self.cluster.kubectl(*logs)
+
+        self.wait(f"the worker says {text!r}", is_named, 3)
+
+    def scale_to_zero(self) -> None:
+        self.api.patch("deployments", self.namespace, self.name, {"spec": {"replicas": 0}})
+
     def outlast_gunicorn(self, pod: str) -> None:
         """The jobs of a deleted pod run on, and the pod leaves after them."""
         self.wait("the pod terminates", lambda: pod not in self.staying())
@@ -88,7 +109,7 @@ def web(cluster: Cluster) -> None:
     (pool.folder / "loading").touch()
     pool.apply(handler=HANDLER)
     pool.send(1)
-    pool.await_mention("events", "/ready answers 503")
+    pool.await_reason("/ready answers 503")
     (pool.folder / "loading").unlink()
     (first,) = pool.begin(1).values()
     pool.wait("the pod is ready", lambda: is_ready(pool.pods()[first]))
@@ -97,7 +118,7 @@ def web(cluster: Cluster) -> None:
     pool.change(handler=HANDLER | {"port": 8000})
     pool.await_mention("jobqueues", "finds no handler at port 8000")
     pool.change(handler=HANDLER | {"path": "/jobs"})
-    pool.await_mention("events", "OPTIONS /jobs answers 404")
+    pool.await_reason("OPTIONS /jobs answers 404")
     pool.relabel("misspelt")
     pool.await_mention("jobqueues", "no JobQueue or ConsumerGroup misspelt")
     pool.expect("each mistake has stopped its rollout", first in pool.staying())
@@ -148,12 +169,51 @@ def own(cluster: Cluster) -> None:
     (pool.folder / "loading").touch()
     pool.apply(handler=HANDLER)
     pool.send(1)
-    pool.await_mention("events", "probe has not passed")
+    pool.await_reason("probe has not passed")
     (pool.folder / "loading").unlink()
     (name,) = pool.begin(1).values()
     log = cluster.kubectl("logs", "-n", pool.namespace, name)
     pool.expect(f"kubectl shows the application in {log}", "gunicorn" in log)
-    cluster.api.patch("deployments", pool.namespace, pool.name, {"spec": {"replicas": 0}})
+    pool.scale_to_zero()
     pool.outlast_gunicorn(name)
     pool.expect("the hook has run", (pool.folder / "hooked").exists())
     cluster.api.delete("namespaces", None, pool.namespace)
+
+
+@check("labelled-starting", needs=["install"], calm=CALM, soak=True, lane="labelled-kinds")
+def starting(cluster: Cluster) -> None:
+    """A worker that misses its SIGTERM while it starts leaves all the same"""
+    start_servers(cluster, namespace := "labelled-starting")
+    commands = {"library": COMMANDS["python"], "command": [program(), "work", "--", PYTHON, "-V"]}
+    for name, command in commands.items():
+        pool = Workers(cluster, namespace, name, [PYTHON, "-c", SLOW_START, *command])
+        pool.apply()
+        pool.wait("the program starts", (pool.folder / "starting").exists)
+        leave_without_signal(pool)
+    cluster.api.delete("namespaces", None, namespace)
+
+
+def leave_without_signal(pool: Workers) -> None:
+    logs = ["logs", "-n", pool.namespace, "-l", f"app={pool.name}", "-c", "waybill-sidecar"]
+    pool.scale_to_zero()
+    pool.wait("the signal is past", lambda: "the pod is deleted" in pool.cluster.kubectl(*logs), 3)
+    (pool.folder / "go").touch()
+    pool.wait("the pod leaves", lambda: not pool.pods())
+
+
+@check("labelled-sizes", needs=["install"], calm=CALM, soak=True, lane="labelled-own")
+def sizes(cluster: Cluster) -> None:
+    """A small Guaranteed web pod works, and a concurrency in the code is named"""
+    start_servers(cluster, namespace := "labelled-sizes")
+    small = Workers(cluster, namespace, "small", [*COMMANDS["gunicorn"], "--timeout=0"])
+    small.app["resources"] = {"limits": {"cpu": "100m", "memory": "128Mi"}}
+    small.apply(handler=HANDLER, concurrency=1)
+    code = "import pool_worker; pool_worker.queue.work(concurrency=3)"
+    coded = Workers(cluster, namespace, "coded", [PYTHON, "-c", code])
+    coded.apply()
+    (name,) = small.begin(1).values()
+    small.wait("the pod is ready", lambda: is_ready(small.pods()[name]))
+    small.account()
+    small.scale_to_zero()
+    coded.await_mention("jobqueues", "a concurrency of 3, but scaling counts on 2")
+    cluster.api.delete("namespaces", None, namespace)
