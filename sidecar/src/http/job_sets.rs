@@ -14,6 +14,7 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::jobs::{to_wire, wait};
 use super::routes::decode;
+use super::waits::displaceable;
 use super::wire::{
     ChangeAnswer, CountsAnswer, JobChange, JobIds, JobList, JobStatuses, Refusal, UnavailableBroker,
 };
@@ -39,8 +40,9 @@ pub(super) async fn statuses(call: &Call<'_>) -> Reply {
     ids.retain(move |id| seen.insert(id.clone()));
     let (caller, group, topic) = (call.caller(), call.group()?, call.topic()?);
     let of = Subscription { group: &group, topic: &topic };
-    let found =
-        call.core.job_statuses(&caller, of, &ids, results.unwrap_or(true), wait(wait_ms)?).await?;
+    let wait = wait(wait_ms)?;
+    let asking = Box::pin(call.core.job_statuses(&caller, of, &ids, results.unwrap_or(true), wait));
+    let found = displaceable(call, !wait.is_zero(), asking).await?;
     let (topic, is_hidden) =
         (decode(call.target.topic)?, !call.core.shows_details(&caller, &group));
     let mut answer =

@@ -14,6 +14,7 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::receive::add_content;
 use super::routes::decode;
+use super::waits::displaceable;
 use super::wire::{Attempt, Job, JobMessage, Progress, Recall, RecallAnswer, ReceivedMessage};
 use crate::limits::HTTP_STATUS_WAIT_MS;
 use crate::messaging::{StatusOptions, Subscription};
@@ -56,10 +57,9 @@ pub(super) async fn status(call: &Call<'_>) -> Reply {
     }
     let wait = wait(query.get("waitMs").and_then(Value::as_u64))?;
     let options = StatusOptions { wait, with_message: include.is_some() };
-    answer(
-        call,
-        call.core.job_status(&call.caller(), path.subscription(), path.name(), options).await?,
-    )
+    let caller = call.caller();
+    let asking = Box::pin(call.core.job_status(&caller, path.subscription(), path.name(), options));
+    answer(call, displaceable(call, !wait.is_zero(), asking).await?)
 }
 
 pub(super) async fn cancel(call: &Call<'_>) -> Reply {

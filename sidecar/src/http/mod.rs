@@ -39,7 +39,6 @@ use self::errors::{Failure, Reply};
 use self::message_ids::MessageIds;
 pub use self::new_job::NewJob;
 use self::routes::{Operation, Target};
-use self::waits::displaceable;
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
 use crate::messaging::Messaging;
@@ -109,24 +108,17 @@ impl Adapter {
             Operation::SendBatch => Box::pin(send::list(call, &self.ids)).await,
             Operation::SendRaw => Box::pin(send::raw(call, &self.ids)).await,
             Operation::Receive => {
-                let wait = displaceable(call, link, receive::begin(call)?);
+                let wait = receive::begin(call)?;
                 drop(owned);
                 drop(head);
                 wait.await
             }
-            Operation::Read => {
-                displaceable(call, link, Box::pin(memory::read(call, || read::read(call)))).await
-            }
+            Operation::Read => Box::pin(memory::read(call, || read::read(call))).await,
             Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
             Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
-            Operation::Status => {
-                displaceable(call, link, Box::pin(memory::read(call, || jobs::status(call)))).await
-            }
-            Operation::Statuses => {
-                displaceable(call, link, Box::pin(memory::read(call, || job_sets::statuses(call))))
-                    .await
-            }
+            Operation::Status => Box::pin(memory::read(call, || jobs::status(call))).await,
+            Operation::Statuses => Box::pin(memory::read(call, || job_sets::statuses(call))).await,
             Operation::Events => Box::pin(job_events::follow(call)).await,
             Operation::List => Box::pin(memory::read(call, || job_sets::list(call))).await,
             Operation::Counts => Box::pin(job_sets::counts(call)).await,

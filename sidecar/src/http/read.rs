@@ -7,6 +7,7 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
+use super::waits::displaceable;
 use super::wire::{ReadAnswer, ReadMessage};
 use super::{job_sets, jobs};
 use crate::messaging::read::Cursor;
@@ -23,7 +24,9 @@ pub(super) async fn read(call: &Call<'_>) -> Reply {
     let tags = query.get("filter").and_then(Value::as_str).unwrap_or_default();
     let filter = rules::filter(FilterKind::Tag, tags)?;
     let wait = Duration::from_millis(query.get("waitMs").and_then(Value::as_u64).unwrap_or(0));
-    let reading = call.core.read(&call.caller(), &topic, after, &filter, wait).await?;
+    let caller = call.caller();
+    let asking = Box::pin(call.core.read(&caller, &topic, after, &filter, wait));
+    let reading = displaceable(call, !wait.is_zero(), asking).await?;
     Ok(json(&ReadAnswer {
         messages: reading.messages.iter().map(|it| convert(it, call.core.body_max())).collect(),
         cursor: reading.cursor.text(),

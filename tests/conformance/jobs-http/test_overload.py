@@ -3,7 +3,9 @@
 import contextlib
 import hmac
 import json
+import os
 import select
+import signal
 import socket
 import threading
 import time
@@ -53,6 +55,27 @@ def test_waits(stack: Stack, folder: Path, is_standalone: bool, spares: str) -> 
     statuses = [read_response(it)[0] for it in waits]
     assert set(statuses) == {200, 429} and statuses.count(200) >= 150
     until("all charges end", lambda: teams.metric(USED, "connections") == 0)
+
+
+def test_a_full_port_ends_only_calls_that_wait(stack: Stack, folder: Path) -> None:
+    """A stopped broker keeps two short calls open. They are newer than all waits."""
+    teams = Teams(stack, folder, 128, grpcMaxConnections=16, backendRequestTimeoutMillis=60_000)
+    job = teams.call("a", "topics/a/messages", {"body": "x"})["messageId"]
+    path = f"topics/a/groups/a/jobs/{job}"
+    until("the port is free", lambda: teams.metric("waybill_sidecar_connections ", "") == 0)
+    waits = [teams.begin(f"{path}?waitMs=600000") for _ in range(14)]
+    until("all wait", lambda: teams.metric(USED, 'resource="connections"') == len(waits))
+    os.kill(teams.pids[1], signal.SIGSTOP)
+    try:
+        short = [teams.begin(path), teams.begin("topics/a/groups/a/receive", b'{"waitMs":0}')]
+        # Nothing shows that the sidecar has read them. If it has not, the test only proves less.
+        time.sleep(0.2)
+        teams.connect(teams.address)
+        assert select.select(waits + short, [], [], LIMIT_S)[0]
+    finally:
+        os.kill(teams.pids[1], signal.SIGCONT)
+    assert 429 not in [read_response(it)[0] for it in short]
+    assert read_response(select.select(waits, [], [], LIMIT_S)[0][0])[0] == 429
 
 
 @pytest.mark.parametrize("is_standalone", SHAPES)
