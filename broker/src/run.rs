@@ -303,7 +303,6 @@ impl Broker {
                         None
                     }
                 };
-                self.retention().pace_checkpoints();
                 self.retention().update_forecast().await;
                 let full = self.core().state.store().health() == Health::DiskFull;
                 log_at = Instant::now() + pause(report, full);
@@ -324,6 +323,7 @@ impl Broker {
             return Ok(RetentionReport::default());
         }
         let report = self.retention().truncate_log().await;
+        self.retention().pace_checkpoints();
         self.core().append.review_topics().await?;
         report
     }

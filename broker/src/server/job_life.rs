@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use waybill_protocol::internal::jobs::{
     IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
 };
@@ -69,9 +70,15 @@ async fn apply(
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
     let topic = required_field(command, "topic")?;
+    // Only the caller knows its time limit, so one that allows no wait is answered at once.
+    let allowed = wait(command)?;
+    let paced_from = (!allowed.is_zero()).then(Instant::now);
     let ends = reports.iter().filter(|(_, report)| report.outcome.ends_delivery());
     core.settle.end_session_jobs((group, topic), ends.map(|(delivery, _)| *delivery));
     let mut effects = core.settle.report(group, topic, reports).await?;
+    if let Some(began) = paced_from {
+        Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
+    }
     for (effect, (delivery, report)) in effects.iter_mut().zip(reports) {
         // Only the repeat of an accepted outcome succeeds without an effect.
         if matches!(effect, Ok(Effect::AlreadyDone))

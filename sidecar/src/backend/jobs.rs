@@ -94,6 +94,12 @@ impl MessageService {
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
         let (timeout, patience) = (self.request_timeout(), crate::limits::BODY_WAIT);
+        let saves =
+            |it: &ReportEntry| it.report.checkpoint.is_some() && !it.report.outcome.ends_delivery();
+        if batch.entries.iter().any(saves) {
+            // A broker with a tight disk may delay its answer by this much.
+            request.ext.set("waitMs", (timeout / 2).as_millis().to_string());
+        }
         let answer = if request.body.len() > SMALL_BYTES {
             Box::pin(self.call_with_large_body((broker, topic), request, timeout, patience)).await?
         } else {

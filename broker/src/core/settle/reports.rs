@@ -1,6 +1,5 @@
 //! What workers say about their deliveries: checks it, reads what it needs, and applies it.
 
-use tokio::time::Instant;
 use waybill_protocol::job::{CHECKPOINT, CHECKPOINT_BYTES_MAX, JobOutcome, Report, ReportError};
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::remoting::RetrySchedule;
@@ -8,7 +7,6 @@ use waybill_protocol::remoting::RetrySchedule;
 use super::Settler;
 use super::ends::bytes_of_end;
 use super::outcome::{Effect, Effects, Outcome, Statement};
-use super::pace::can_wait;
 use crate::core::ledger::DeliveryRef;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
@@ -38,8 +36,6 @@ impl Settler {
             self.state.prove_ownership().await?;
             return Ok(vec![Ok(Effect::Unknown); reports.len()]);
         };
-        let is_checkpoint = |it: &Report| it.checkpoint.is_some() && !it.outcome.ends_delivery();
-        let paced_from = reports.iter().any(|(_, it)| is_checkpoint(it)).then(Instant::now);
         let mut results = Vec::with_capacity(reports.len());
         let mut effects = Effects::new();
         let (mut part, mut bytes, mut copied) = (Vec::with_capacity(reports.len()), 0, 0);
@@ -75,11 +71,6 @@ impl Settler {
         effects.extend(self.report_at_once(&of, &part).await?);
         for (result, effect) in results.iter_mut().flatten().zip(effects) {
             *result = effect;
-        }
-        if let Some(began) = paced_from
-            && results.iter().all(|it| it.as_ref().is_ok_and(|it| can_wait(it, self.state.now())))
-        {
-            Box::pin(self.pace.wait(began, self.state.store.log_end())).await;
         }
         Ok(results)
     }
