@@ -87,6 +87,12 @@ impl Store {
         self.shared().restate_bytes().await
     }
 
+    /// Returns the size of all rows restated since the store was opened, updated after each batch.
+    #[must_use]
+    pub fn total_restated_bytes(&self) -> u64 {
+        self.shared().restated_bytes.get()
+    }
+
     /// Returns the bytes of the pinned messages before `until`, by the base of their segment.
     ///
     /// `expire` is as in [`Store::plan_truncation`]. Reads the rows of all parked messages.

@@ -232,14 +232,16 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     shared.guard_volume_if_needed();
     shared.counters.checkpoints.add(1);
     // Taken first, so that nobody who waits for the removal counts the compaction's copies.
-    let _rewrite = shared.rewrite.try_write();
-    if shared.remote.is_none()
-        && shared.index.table_bytes().is_ok_and(|size| is_space_short(&shared.options, size))
-    {
+    let rewrite = shared.rewrite.try_write();
+    let is_short = shared.remote.is_none()
+        && shared.index.table_bytes().is_ok_and(|size| is_space_short(&shared.options, size));
+    if is_short {
         // The compaction may need their space.
         remove_old_segments(shared);
     }
-    if let Err(error) = shared.index.compact() {
+    // A running truncation has counted on the space that the copies would take.
+    let is_postponed = is_short && rewrite.is_err() && shared.index.can_postpone_compaction();
+    if !is_postponed && let Err(error) = shared.index.compact() {
         warn!(target: LOG_TARGET, ?error, "index compaction failed, retrying");
         recover(shared);
     }

@@ -76,6 +76,8 @@ pub(crate) struct Shared {
     overlay_bytes: Counter,
     /// True while a truncation is being planned or carried out.
     pub(crate) truncating: AtomicBool,
+    /// The size of the rows that all truncations have restated so far.
+    pub(crate) restated_bytes: Counter,
     /// Keeps a rewrite of the index, which is the writer, apart from truncations. Each needs free
     /// space for a copy of all rows.
     pub(crate) rewrite: tokio::sync::RwLock<()>,
@@ -122,6 +124,7 @@ impl Shared {
             indexed_start: Counter::default(),
             overlay_bytes: Counter::default(),
             truncating: AtomicBool::new(false),
+            restated_bytes: Counter::default(),
             rewrite: tokio::sync::RwLock::default(),
             remote: None,
         };

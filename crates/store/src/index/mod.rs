@@ -41,6 +41,8 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const OPEN_TABLES: usize = 64;
 /// The number of level 0 tables that triggers a compaction.
 const LEVEL0_TABLES: u8 = 4;
+/// The number at which a compaction can no longer wait, because every read visits them all.
+const LEVEL0_TABLES_MAX: usize = 32;
 /// The target size of a table, kept small so that each compaction step is short.
 const TABLE_BYTES: u64 = 8 * 1024 * 1024;
 /// The maximum number of compaction steps per checkpoint. Each picks the most urgent tables.
@@ -279,6 +281,11 @@ impl Index {
             files::restrict(&self.dir);
             Ok(())
         })
+    }
+
+    /// Returns whether a compaction may be left to a later checkpoint.
+    pub(super) fn can_postpone_compaction(&self) -> bool {
+        self.with(|tree| Ok(tree.tree.l0_run_count())).is_ok_and(|runs| runs < LEVEL0_TABLES_MAX)
     }
 
     /// Returns the size of the current tables. Waits for a change that is being synced.

@@ -75,7 +75,8 @@ fn merge(
         to: end,
         chunk: Vec::new().into_iter(),
         next: Some(rows::index::user_key(keyspace, from)),
-        size: (max - rows.len()).max(CHUNK),
+        // The merge looks one row ahead, which must not cost a second chunk.
+        size: (max - rows.len()).saturating_add(1).max(CHUNK),
     };
     let frozen = changes.frozen.iter().flat_map(|frozen| frozen.between(keyspace, from, to));
     let mut frozen = frozen.map(|(key, change)| (key, change.as_deref())).peekable();

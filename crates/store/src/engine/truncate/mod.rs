@@ -36,8 +36,10 @@ use crate::log::batch::Batch;
 use crate::rows::parked::ParkedMessage;
 use crate::rows::{Keyspace, QueueKey, after, moved};
 
-/// The number of rows read at a time.
+/// The most rows that one batch restates.
 const ROWS: usize = 256;
+/// The number of rows whose size shows how many more fit into a batch.
+const SAMPLE_ROWS: usize = 16;
 /// The size at which a batch of restated rows ends. Small segments lower this limit.
 const BATCH_BYTES: u64 = 256 * 1024;
 /// The number of queues whose bounds one batch restates.
@@ -238,6 +240,7 @@ impl Shared {
                 let progress = std::mem::take(&mut *progress.lock());
                 next = progress.next;
                 restated_bytes += progress.bytes;
+                self.restated_bytes.add(progress.bytes);
                 // The caller may abandon the truncation here, however quick the commit was.
                 // A pause misses a round of commits, so few rows get none.
                 if next.is_some() {
@@ -292,17 +295,24 @@ fn restate_rows(
     keyspace: Keyspace,
     from: &[u8],
 ) -> Result<(Batch, Option<Vec<u8>>), StoreError> {
-    let rows = range::read(&shared.state, &shared.index, keyspace, (from, &[]), ROWS)?;
-    let limit = BATCH_BYTES.min(shared.options.segment_bytes / 16);
-    let mut batch = Batch::new();
-    for (key, value) in &rows {
-        batch.put(keyspace, key, value);
-        if batch.len() as u64 >= limit {
-            return Ok((batch, Some(after(key))));
+    let limit = BATCH_BYTES.min(shared.options.segment_bytes / 16) as usize;
+    let (mut batch, mut from) = (Batch::new(), from.to_vec());
+    let (mut count, mut wanted) = (0, SAMPLE_ROWS);
+    while wanted > 0 {
+        let rows = range::read(&shared.state, &shared.index, keyspace, (&from, &[]), wanted)?;
+        for (key, value) in &rows {
+            batch.put(keyspace, key, value);
+            if batch.len() >= limit {
+                return Ok((batch, Some(after(key))));
+            }
         }
+        let Some((last, _)) = rows.last().filter(|_| rows.len() == wanted) else {
+            return Ok((batch, None));
+        };
+        (from, count) = (after(last), count + wanted);
+        wanted = ((limit - batch.len()) * count).div_ceil(batch.len()).min(ROWS - count);
     }
-    let next = rows.last().filter(|_| rows.len() == ROWS).map(|(key, _)| after(key));
-    Ok((batch, next))
+    Ok((batch, Some(from)))
 }
 
 /// The lower bounds to raise.
