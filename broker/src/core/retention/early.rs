@@ -40,10 +40,10 @@ impl Retention<'_> {
         if writable >= 3 * restated + stats.overlay_bytes.min(restated) {
             return Ok(None);
         }
-        {
+        if let Some(active) = segments.last() {
+            // One more segment can go from there on, and every later write only takes space.
             let mut state = self.state.lock();
-            (state.is_tight, state.urgent_at) =
-                (true, state.urgent_at.min(stats.log_end + segment));
+            (state.is_tight, state.urgent_at) = (true, active.end);
         }
         let until = if disk.used > allowed_bytes(policy, disk) {
             stats.log_end

@@ -259,7 +259,8 @@ impl Retention<'_> {
         let pins = retainer.pins(PinScope::All, Arrivals::All).await;
         let truncation = store.truncate(cut, &pins);
         Ok(if may_fill {
-            retainer.unless_disk_fills(truncation).await?
+            let (rows_bytes, _) = self.state.lock().rows_at;
+            retainer.unless_disk_fills(rows_bytes, truncation).await?
         } else {
             truncation.await?
         })

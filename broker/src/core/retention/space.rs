@@ -10,12 +10,18 @@ use super::plan::{PinReason, Policy, Pressure, allowed_bytes, budget, plan};
 use super::state::RetentionReport;
 use super::{Retainer, policy};
 use crate::core::append::admission::LogSpace;
-use waybill_store::{DiskUsage, Health, StoreError, Truncation};
+use waybill_store::{DiskUsage, Health, ReservedSpace, StoreError, Truncation};
 
 /// With so many segments free, and thrice the size of the rows, any truncation is taken to fit.
 const AMPLE_SEGMENTS: u64 = 8;
 /// The part of the reserve for smaller topics that a flood can take before it is refused.
 const BURST_SEGMENTS: u64 = 3;
+
+/// Returns the size of the rows that a truncation can restate whatever else fills the disk.
+fn assured_bytes(reserved: ReservedSpace) -> u64 {
+    // The rest is for its deletions, and for rows that have grown since they were measured.
+    reserved.spare.saturating_sub(reserved.segment / 2)
+}
 
 impl Retention<'_> {
     /// Returns the space for truncations, unless it is ample.
@@ -42,8 +48,9 @@ impl Retention<'_> {
         }
         let mut writable = reserved.writable + free / segment * segment;
         if self.retainer.needs_free_space(restated) {
-            // Such a truncation stops where the last segment begins.
-            writable = writable.saturating_sub(reserved.spare + segment);
+            // Where the last segment begins, such a truncation stops unless it is nearly done.
+            writable =
+                (writable + assured_bytes(reserved)).saturating_sub(reserved.spare + segment);
         }
         Ok((!is_ample(restated)).then_some(TruncationSpace { writable, restated, segment }))
     }
@@ -76,18 +83,21 @@ impl Retainer {
         reserved.missing == 0 && restated > reserved.spare.max(reserved.segment)
     }
 
-    /// Abandons a truncation between two of its batches once the disk is full.
+    /// Abandons a truncation if the disk fills while too much of its `rows_bytes` is left.
     ///
     /// It would use up the spares and the space for acks in vain, and no job could end after that.
     pub(super) async fn unless_disk_fills(
         &self,
+        rows_bytes: u64,
         truncation: impl Future<Output = Result<Truncation, StoreError>>,
     ) -> Result<Truncation, StoreError> {
-        let mut truncation = pin!(truncation);
+        let (store, mut truncation) = (&self.state.store, pin!(truncation));
+        let at_risk = rows_bytes.saturating_sub(assured_bytes(store.reserved_space()));
+        let safe_from = store.total_restated_bytes() + at_risk;
+        let cannot_finish =
+            || store.reserved_space().missing > 0 && store.total_restated_bytes() < safe_from;
         poll_fn(|context| match truncation.as_mut().poll(context) {
-            Poll::Pending if self.state.store.reserved_space().missing > 0 => {
-                Poll::Ready(Err(StoreError::DiskFull))
-            }
+            Poll::Pending if cannot_finish() => Poll::Ready(Err(StoreError::DiskFull)),
             progress => progress,
         })
         .await

@@ -5,7 +5,7 @@ use waybill_protocol::job::{JobOutcome, Report};
 use super::rows::{result, with_jobs};
 use super::small_disk::{SMALL_SEGMENT, Site};
 use super::*;
-use crate::jobs::{checkpoint, report, try_report};
+use crate::jobs::{checkpoint, codes, report, reports, try_report};
 use crate::support::{Got, LIMIT};
 
 /// Returns a site without a message that retention would have to keep.
@@ -50,7 +50,7 @@ async fn a_truncation_is_abandoned_when_the_disk_fills_and_jobs_still_end() {
         return;
     }
     let (site, jobs) = crowd_with_checkpoints(only_jobs(80, 95).await).await;
-    site.fill_at_next_segment().await;
+    site.fill_after_segments(0).await;
     let error = site.rig.broker.truncate_log().await.unwrap_err().to_string();
     assert!(error.contains("the disk is full"), "{error}");
     assert!(site.store().reserved_space().spare > 0);
@@ -62,6 +62,38 @@ async fn a_truncation_is_abandoned_when_the_disk_fills_and_jobs_still_end() {
         report(&site.rig, job, result(2)).await;
     }
     assert_eq!(counts(&site.rig, "g").lag, 0);
+}
+
+#[tokio::test]
+async fn a_truncation_that_is_nearly_done_finishes_when_the_disk_fills() {
+    if objects::is_on() {
+        return;
+    }
+    let (site, _) = crowd_with_checkpoints(only_jobs(80, 95).await).await;
+    site.fill_after_segments(6).await;
+    assert!(site.rig.broker.truncate_log().await.unwrap().dropped > 6);
+}
+
+#[tokio::test]
+async fn the_answer_to_a_checkpoint_waits_only_as_long_as_its_caller_allows() {
+    if objects::is_on() {
+        return;
+    }
+    let (site, jobs) = crowd_with_checkpoints(only_jobs(80, 95).await).await;
+    // The log is then beyond the position at which the next pass is due, and none follows.
+    assert!(site.rig.broker.truncate_log().await.unwrap().dropped > 0);
+    for wait_ms in [None, Some(10)] {
+        let began = std::time::Instant::now();
+        for job in &jobs[..30] {
+            let mut request = reports([(job, checkpoint("next"))]);
+            if let Some(ms) = wait_ms {
+                request.ext.set("waitMs", format!("{ms}"));
+            }
+            assert_eq!(codes(&site.rig.ok(request).await), [response::SUCCESS]);
+        }
+        let each_ms = began.elapsed().as_millis() / 30;
+        assert!((wait_ms.unwrap_or(0)..900).contains(&each_ms), "{each_ms} for {wait_ms:?}");
+    }
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicI64;
 
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::message::{BatchItem, encode_batch};
@@ -24,8 +24,8 @@ struct SmallDisk {
     dir: PathBuf,
     total: u64,
     foreign: AtomicU64,
-    /// Whether another program takes all free space just before the next new segment.
-    is_contested: AtomicBool,
+    /// Counts new segments down. At 0, another program takes all free space just before the next.
+    segments_left: AtomicI64,
 }
 
 fn size_of(path: &Path) -> u64 {
@@ -51,7 +51,7 @@ impl Disk for SmallDisk {
     }
 
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
-        if self.is_contested.swap(false, Ordering::SeqCst) {
+        if self.segments_left.fetch_sub(1, Ordering::SeqCst) == 0 {
             self.foreign.store(self.total, Ordering::SeqCst);
         }
         self.require(size).and_then(|()| RealDisk.allocate(file, size))
@@ -94,7 +94,7 @@ impl Site {
             dir: dir.path().to_owned(),
             total,
             foreign,
-            is_contested: false.into(),
+            segments_left: i64::MAX.into(),
         });
         let mut config = crate::support::config(dir.path());
         small(&mut config);
@@ -141,9 +141,9 @@ impl Site {
         self.disk.foreign.fetch_add(self.disk.free().saturating_sub(left), Ordering::SeqCst);
     }
 
-    pub(super) async fn fill_at_next_segment(&self) {
+    pub(super) async fn fill_after_segments(&self, count: i64) {
         self.until_quiet().await;
-        self.disk.is_contested.store(true, Ordering::SeqCst);
+        self.disk.segments_left.store(count, Ordering::SeqCst);
     }
 
     pub(super) fn remove_foreign_files(&self) {
