@@ -155,24 +155,24 @@ impl Settler {
         &self,
         of: &GroupTopic,
         changes: &[LedgerChange],
-        mut ends: Ends,
+        Ends { mut rows, dead, results, mut succeeded }: Ends,
     ) -> (Option<Commit>, Option<Box<Aftermath>>) {
-        of.notes.mark_succeeded(&mut ends.succeeded, &mut ends.rows);
-        let has_messages = !ends.dead.is_empty() || !ends.results.is_empty();
-        if !has_messages && ends.rows.is_empty() {
+        of.notes.mark_succeeded(&mut succeeded, &mut rows);
+        let has_messages = !dead.is_empty() || !results.is_empty();
+        if !has_messages && rows.is_empty() {
             return (self.submit_if_any(of, changes), None);
         }
         if has_messages || changes.len() <= self.state.rows_at_once() {
-            record_changes(&mut ends.rows, of.group, of.topic, changes);
+            record_changes(&mut rows, of.group, of.topic, changes);
             self.note_last_attempts(of, changes);
         } else {
             // Only acks come in such numbers, and a start removes the notes that they leave.
             drop(self.submit_if_any(of, changes));
         }
         let PendingCommit { commit, topics } = if has_messages {
-            self.submit_ends(&of.group_name, ends)
+            self.submit_ends(&of.group_name, rows, dead, results)
         } else {
-            PendingCommit { commit: self.state.store.submit(ends.rows), topics: None }
+            PendingCommit { commit: self.state.store.submit(rows), topics: None }
         };
         let aftermath =
             Aftermath { topics: topics.unwrap_or_default(), note_writes: of.notes.writes() };

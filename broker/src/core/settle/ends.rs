@@ -114,7 +114,7 @@ impl Settler {
         if dead.is_empty() {
             return PendingCommit { commit: self.state.store.submit(batch), topics: None };
         }
-        self.submit_ends(group, Ends { rows: batch, dead, ..Ends::default() })
+        self.submit_ends(group, batch, dead, Vec::new())
     }
 
     /// Submits the row that cancels a message that is in no queue yet, with its result.
@@ -131,13 +131,18 @@ impl Settler {
         let (state, payload) = (JobState::Cancelled, payload.clone());
         let results =
             vec![JobResult { state, payload, position, cancellation, ..JobResult::default() }];
-        self.submit_ends(group, Ends { rows, results, ..Ends::default() })
+        self.submit_ends(group, rows, Vec::new(), results)
     }
 
     /// Submits one batch. If it changes a ledger, the caller must hold that ledger's lock.
     #[inline(never)]
-    pub(super) fn submit_ends(&self, group: &str, ends: Ends) -> PendingCommit {
-        let Ends { mut rows, dead, results: mut ended, .. } = ends;
+    pub(super) fn submit_ends(
+        &self,
+        group: &str,
+        mut rows: Batch,
+        dead: Vec<DeadLetter>,
+        mut ended: Vec<JobResult>,
+    ) -> PendingCommit {
         let has_results =
             self.state.catalog.group(group).is_some_and(|it| keeps_results(&it.config));
         let mut letters = Vec::with_capacity(dead.len());
