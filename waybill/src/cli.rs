@@ -1,6 +1,7 @@
 //! The arguments of the program.
 
 pub(crate) mod first_use;
+mod kinds;
 mod layout;
 #[cfg(test)]
 mod page;

@@ -59,7 +59,7 @@ fn run(arguments: &cli::Arguments) -> Result<(), failure::Failure> {
             // The profile has changed the defaults of the addresses.
             cli::Cli::parse_from(&arguments.words).run().await
         };
-        broker::audit::begin(&arguments.matches);
+        broker::audit::begin(arguments.kind(), &arguments.matches);
         let result = command.await.map_err(|failure| cli::first_use::explain(arguments, failure));
         broker::audit::end(result.as_ref().err()).await;
         match result {

@@ -12,12 +12,20 @@ use waybill_protocol::remoting::codes::{own, response};
 
 use crate::failure::Failure;
 
-/// The subcommands that are one action. Each change of any other, such as an import, has a line.
-const VERBS: &str = "create update pause resume delete purge reset cancel retry run redrive \
-    dismiss release extend take move-out announce";
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 static ROLE: OnceLock<Role> = OnceLock::new();
+
+/// The meaning of a command for the audit.
+#[derive(Clone, Copy)]
+pub(crate) enum CommandKind {
+    /// It serves the console.
+    Console,
+    /// It is one administrative action, unless it is a dry run.
+    Action,
+    /// Each of its changes, if it makes any, has a line of its own.
+    Other,
+}
 
 enum Role {
     /// The console writes the lines itself.
@@ -65,26 +73,28 @@ impl Action {
 }
 
 /// Reads the command of this process.
-pub(crate) fn begin(matches: &ArgMatches) {
-    if let Some(role) = role(matches) {
+pub(crate) fn begin(kind: CommandKind, matches: &ArgMatches) {
+    let role = match kind {
+        CommandKind::Console => Some(Role::Console),
+        CommandKind::Action => action(matches).map(Role::Action),
+        CommandKind::Other => None,
+    };
+    if let Some(role) = role {
         ROLE.get_or_init(|| role);
     }
 }
 
-fn role(matches: &ArgMatches) -> Option<Role> {
+fn action(matches: &ArgMatches) -> Option<Action> {
     let (noun, below) = matches.subcommand()?;
-    if matches!(noun, "console" | "standalone") {
-        return Some(Role::Console);
-    }
     let (verb, options) = below.subcommand()?;
     let text = |id: &str| options.try_get_one::<String>(id).ok().flatten().cloned();
     let named = |kind: &str| {
         text(kind).or_else(|| text("name").filter(|_| noun == kind || noun == "queue"))
     };
     let is_dry_run = matches!(options.try_get_one::<bool>("dry_run"), Ok(Some(true)));
-    (VERBS.split(' ').any(|it| it == verb) && !is_dry_run).then(|| {
+    (!is_dry_run).then(|| {
         let (command, topic, group) = (format!("{noun} {verb}"), named("topic"), named("group"));
-        Role::Action(Action { command, topic, group, ..Action::default() })
+        Action { command, topic, group, ..Action::default() }
     })
 }
 
