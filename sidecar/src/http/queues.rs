@@ -101,7 +101,9 @@ fn failure(error: QueueError, name: &str, settings: &Settings) -> Failure {
                     None => command += &format!(" --{} {}", field.option, field.typed(value)),
                 }
             }
-            let text = format!("the job queue {name} does not exist; create it with `{command}`");
+            let text = format!(
+                "the job queue {name} does not exist; check its name, or create it with `{command}`"
+            );
             Failure::new(StatusCode::NOT_FOUND, "QUEUE_NOT_FOUND", text)
         }
         QueueError::Plain(text) => Failure::new(StatusCode::CONFLICT, "NOT_A_JOB_QUEUE", text),

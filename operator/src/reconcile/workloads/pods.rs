@@ -240,7 +240,10 @@ async fn deployment(client: &Client, key: &WorkloadKey) -> Result<(DeploymentSpe
     let names_home = admitted.as_ref().is_some_and(|deployment| admits(deployment, home));
     let Some(Deployment { metadata, spec: Some(spec), status }) = admitted else {
         return Err(match home == namespace {
-            true => format!("there is no Deployment {name} in this namespace"),
+            true => format!(
+                "there is no Deployment {name} in this namespace: create it, or name yours in \
+                 spec.workload.name"
+            ),
             false => format!(
                 "there is no Deployment {name} in {namespace} with the annotation \
                  {GROUP_NAMESPACE}: {home}"

@@ -72,7 +72,8 @@ impl Webhook {
     pub(crate) async fn assert_rejects(&self, namespace: &str, pod: &Value, wording: &str) {
         let rejection = self.rejection(namespace, pod).await;
         assert!(rejection.contains(wording), "{wording}: {rejection}");
-        assert!(rejection.contains("waybill.dev/sidecar: optional"), "{rejection}");
+        let is_worker = !pod["metadata"]["labels"]["waybill.dev/queue"].is_null();
+        assert_eq!(rejection.contains("waybill.dev/sidecar: optional"), !is_worker, "{rejection}");
         let (after, warnings) = self.ask(namespace, &optional(pod)).await;
         assert_eq!(after["spec"], pod["spec"], "the pod is unchanged");
         assert!(warnings.len() == 1 && warnings[0].contains(wording), "{wording}: {warnings:?}");
