@@ -11,20 +11,22 @@ from rig import load, peers, usage
 from rig.effort import Effort, say
 from rig.rows import Bar, Row
 
-# Calls in flight and the messages of each. Both make 512, and a receive of Waybill has at most 32.
-SENDS, RECEIVES = (4, 128), (16, 32)
+# Calls in flight and the messages of each. Both make 512, and the libraries receive at most 32.
+LARGE, SMALL = (4, 128), (16, 32)
 # The ways of NATS, of which the faster counts.
-NATS_SENDS = {"asynchronous publishing": ("async", *SENDS), "fast batches": ("ingest", *SENDS)}
-NATS_RECEIVES = {"fetches of 32": ("batch", *RECEIVES), "fetches of 128": ("batch", *SENDS)}
-# The messages of a measurement, per second of `Effort.send_s`.
-MESSAGES = 50_000
+NATS_SENDS = {"asynchronous publishing": ("async", *LARGE), "fast batches": ("ingest", *LARGE)}
+NATS_RECEIVES = {"fetches of 32": ("batch", *SMALL), "fetches of 128": ("batch", *LARGE)}
 # The load generator adds this share for its warm-up.
 WARM_UP = 0.2
+# The messages of a measurement, per second of `Effort.send_s`.
+MESSAGES = 50_000
 
 
-def run(server: peers.Peer, calls: str, messages: int, *options: str) -> Report:
+def run(
+    server: peers.Peer, calls: str, messages: int, *options: str, receives: tuple[int, int] = SMALL
+) -> Report:
     """Runs `waybill bench batches` on the topic that is named like the group."""
-    connections, batch = SENDS if calls == "send" else RECEIVES
+    connections, batch = LARGE if calls == "send" else receives
     shape = [calls, f"--topic={load.GROUP}", f"--batch={batch}", f"--messages={messages}", *options]
     report = limit.flawless(load.run(server, "batches", 120, *shape, connections=connections))
     if report["messages"] != messages:
@@ -52,10 +54,10 @@ def against_nats(effort: Effort) -> Stage:
     """Measures broker and sidecar against the best way of NATS, which never syncs."""
     messages = MESSAGES * effort.send_s
 
-    def ours(flush: str, calls: str) -> Report:
+    def ours(flush: str, calls: str, receives: tuple[int, int] = LARGE) -> Report:
         with peers.waybill(flush) as server:
             server.create(load.GROUP, load.GROUP)
-            return run(server, calls, messages)
+            return run(server, calls, messages, receives=receives)
 
     def theirs(action: str, how: str, calls: int, batch: int) -> Report:
         shape = [f"-how={how}", f"-calls={calls}", f"-batch={batch}", f"-messages={messages}"]
@@ -71,6 +73,8 @@ def against_nats(effort: Effort) -> Stage:
             **{flush: functools.partial(ours, flush, calls) for flush in bars},
             **{name: functools.partial(theirs, action, *way) for name, way in ways.items()},
         }
+        if action == "receive":
+            sides["small"] = functools.partial(ours, "async", calls, SMALL)
         reports = raw[action] = in_turns(effort.rounds, sides)
         rates = {name: [*map(against.rate, reports[name])] for name in ways}
         (_, slower), (_, faster) = sorted((statistics.median(rates[it]), it) for it in ways)
@@ -84,7 +88,8 @@ def against_nats(effort: Effort) -> Stage:
             synced.without("theirs"),
             Row(f"{title}, NATS with {slower} instead", "messages/s", [], rates[slower]),
         ]
-    return rows, raw
+    small = [*map(against.rate, raw["receive"]["small"])]
+    return [*rows, Row(f"{title}, Waybill with 32 a call instead", "messages/s", small, [])], raw
 
 
 def queue(effort: Effort) -> Stage:
