@@ -71,7 +71,10 @@ impl Audit {
             return;
         }
         let live = self.open_deliveries().find(|(location, _, delivery)| {
+            // An idle broker that reopens its store catches up with the date, and then serves pops.
+            let began_later = jump > 0 && delivery.pop_time > lease_time - TOLERANCE_MS;
             location.broker == broker
+                && !began_later
                 && delivery.earliest_end() > expected
                 && !self.may_be_released(broker, delivery, expected)
         });

@@ -76,17 +76,22 @@ impl Audit {
 
     /// Whether a push consumer's return may have withdrawn the dead letter that was found `at`.
     pub(super) fn may_be_withdrawn(&self, group: &str, at: i64) -> bool {
+        group == GROUPS[0] && self.may_be_cut_off(at)
+    }
+
+    fn may_be_cut_off(&self, at: i64) -> bool {
         let cut_at = at - self.plan.gone_after_ms;
-        group == GROUPS[0]
-            && self.fault_windows.iter().any(|it| it.since <= at && it.until >= cut_at)
+        self.fault_windows.iter().any(|it| it.since <= at && it.until >= cut_at)
     }
 
     /// Records a lease that was changed after its dead letter, which a return has thus withdrawn.
+    ///
+    /// A simple consumer gets its job back only with such a change.
     pub(super) fn lease_went_on(&mut self, target: &Target, asked_at: i64, deadline: i64) {
         let Target { location, group, pop_time } = target;
         if let Some(at) = self.dead_at(location, group)
             && at < asked_at
-            && self.may_be_withdrawn(group, at)
+            && self.may_be_cut_off(at)
             && deadline > self.lease_time(&location.broker)
         {
             self.note("withdrawn_dead_letters");
