@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS, UPTIME_MS};
+use waybill_protocol::internal::members::{
+    LONG_OUTAGE_END, REVOKED_JOBS, REVOKED_MEMBERS, UPTIME_MS,
+};
 use waybill_protocol::internal::pools::{PROGRESS, WorkloadReport};
 use waybill_protocol::internal::sessions::{SESSIONS_MAX, SessionQuery, SessionUpdates};
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
@@ -113,6 +115,9 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let revoked = core.inspect.revoked_at_work(&query);
     if !revoked.is_empty() {
         answer.ext.set(REVOKED_JOBS, serde_json::json!(revoked).to_string());
+    }
+    if let Some(members) = core.inspect.revoked_members(&query) {
+        answer.ext.set(REVOKED_MEMBERS, serde_json::json!(members).to_string());
     }
     let back_ms = query.client.and_then(|client| broker.long_outage_end_ms(&client));
     back_ms.inspect(|ms| answer.ext.set_number(LONG_OUTAGE_END, *ms));

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::remoting::admin::LeaseView;
+use waybill_store::KeyHash;
 
 use super::Inspector;
 use crate::core::ledger::Lease;
@@ -11,6 +12,8 @@ use crate::error::BrokerError;
 
 /// The longest time for which a revoked job keeps its slot, in case its ack is never seen.
 const REVOKED_MS: i64 = 900_000;
+/// So many members with a revoked job count as all of them, which bounds a response.
+const REVOKED_MEMBERS_MAX: usize = 256;
 
 /// Selects leases. A field that is `None` matches everything.
 #[derive(Debug, Clone, Default)]
@@ -130,19 +133,11 @@ impl Inspector {
         let Some(group) = group.and_then(|name| state.catalog.group(name)) else {
             return Vec::new();
         };
-        let revoked_from = |client: Option<&str>| {
-            state.journal.revoked_since(now_ms - REVOKED_MS, (group.id, state.holders.find(client)))
-        };
-        let mut revoked = revoked_from(query.client.as_deref());
+        let holder = state.holders.find(query.client.as_deref());
+        let mut revoked = state.journal.revoked_since(now_ms - REVOKED_MS, (group.id, holder));
         let client = query.client.as_deref().unwrap_or_default();
         let name = &group.config.group_name;
-        let is_alone = || !state.members.lock().has_other(now_ms, name, client);
-        // Their acks may have been lost, and then idle members would all wait for each other.
-        let are_all_alike = || {
-            let members = state.members.lock().reported.heard_ms(name);
-            members.len() > 1 && members.keys().all(|id| !revoked_from(Some(id)).is_empty())
-        };
-        if !revoked.is_empty() && (is_alone() || are_all_alike()) {
+        if !revoked.is_empty() && !state.members.lock().has_other(now_ms, name, client) {
             revoked.clear();
         }
         let named = revoked.into_iter().filter_map(|(queue, offset, pop_time_ms)| {
@@ -150,6 +145,20 @@ impl Inspector {
             Some((topic, queue.queue, offset, pop_time_ms))
         });
         named.collect()
+    }
+
+    /// For a count of slots, returns the number of members, and those that have had a job revoked.
+    pub(crate) fn revoked_members(&self, query: &LeaseQuery) -> Option<(usize, Vec<u64>)> {
+        let (state, name) = (&*self.state, query.group.as_ref().filter(|_| query.skips_released)?);
+        let group = state.catalog.group(name)?;
+        let holders = state.journal.revoked_holders(state.now() - REVOKED_MS, group.id);
+        if holders.is_empty() {
+            return None;
+        }
+        let members = state.members.lock().reported.heard_ms(name);
+        let affected = members.keys().filter(|id| holders.contains(&state.holders.find(Some(id))));
+        let hashes = affected.take(REVOKED_MEMBERS_MAX).map(|id| KeyHash::of(id).0).collect();
+        Some((members.len().min(REVOKED_MEMBERS_MAX), hashes))
     }
 
     pub(super) fn lease_view(

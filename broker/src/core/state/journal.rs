@@ -3,7 +3,7 @@
 //! Acks and failures have separate rings, so that healthy traffic cannot push out a failure. There
 //! is no index: an ack pays for one entry, and the rare reader scans.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use parking_lot::Mutex;
 
@@ -101,6 +101,13 @@ impl Journal {
         let recent = ring.entries.iter().rev().take_while(|it| it.end_ms > since_ms);
         let own = recent.filter(|it| (it.group, it.holder) == of).take(REVOKED_MAX);
         own.map(|it| (it.queue, it.offset, it.pop_time_ms)).collect()
+    }
+
+    /// Returns the holders of the latest revoked jobs of a group.
+    pub(in crate::core) fn revoked_holders(&self, since_ms: i64, group: u32) -> BTreeSet<u32> {
+        let ring = self.revoked.lock();
+        let recent = ring.entries.iter().rev().take_while(|it| it.end_ms > since_ms);
+        recent.filter(|it| it.group == group).map(|it| it.holder).collect()
     }
 
     /// Returns the holders of all remembered deliveries.

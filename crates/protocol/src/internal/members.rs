@@ -18,6 +18,9 @@ pub const LONG_OUTAGE_END: &str = "longOutageEnd";
 /// Ext field of the same response: the cancelled or timed-out jobs on which the client may still
 /// be working, as a JSON list of topic, queue id, offset and pop time.
 pub const REVOKED_JOBS: &str = "revokedJobs";
+/// Ext field of the same response, as a JSON pair: the number of the group's members, and a hash
+/// of each that has had such a job at this broker.
+pub const REVOKED_MEMBERS: &str = "revokedMembers";
 /// The most members in one list.
 pub const MEMBERS_MAX: usize = 40_000;
 /// A member with more topics lists none, and is assumed to read all of its group's.

@@ -1,9 +1,11 @@
 //! Compares a consumer's occupied slots with the leases that brokers list for it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS};
+use serde::de::DeserializeOwned;
+use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS, REVOKED_MEMBERS};
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
@@ -15,6 +17,19 @@ use crate::slots::{Intake, LeaseKey, PendingRecount, SlotTable, hash};
 
 /// The time that a broker has to list a consumer's leases. Clients allow 3 s beyond a poll.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What one broker knows about a consumer's slots.
+#[derive(Default)]
+struct BrokerCount {
+    /// The leases that may occupy a slot.
+    list: LeaseList,
+    /// The highest epoch that the broker knew.
+    epoch: u64,
+    /// See [`REVOKED_JOBS`].
+    revoked_jobs: Vec<(String, i32, i64, i64)>,
+    /// See [`REVOKED_MEMBERS`].
+    revoked_members: (usize, Vec<u64>),
+}
 
 impl MessageService {
     /// Returns the slots of this sidecar's consumers.
@@ -43,8 +58,14 @@ impl MessageService {
                 brokers.iter().map(|broker| service.list_leases(broker, command.clone(), &due));
             let (mut live, mut answered) = (Vec::new(), Vec::new());
             let mut highest = 0;
-            for (broker, list) in brokers.iter().zip(join_all(lists).await) {
-                let Some((list, epoch)) = list else { continue };
+            let counts = join_all(lists).await;
+            // A handler that is not told of a cancellation or a timeout keeps its thread.
+            let keeps_revoked = due.sees_acks() && !have_all_revoked_jobs(&counts);
+            for (broker, count) in brokers.iter().zip(counts) {
+                let Some(BrokerCount { list, epoch, revoked_jobs, .. }) = count else { continue };
+                for (topic, queue, offset, pop) in revoked_jobs.iter().filter(|_| keeps_revoked) {
+                    live.push((LeaseKey::new(broker, topic, (*queue, *offset, *pop)), i64::MAX));
+                }
                 highest = highest.max(epoch);
                 answered.extend((!list.truncated).then(|| hash(broker)));
                 for lease in list.leases.iter().filter(|lease| is_leased(lease, list.now)) {
@@ -58,13 +79,12 @@ impl MessageService {
         });
     }
 
-    /// Returns the leases that may occupy a slot, and the highest epoch that the broker knew.
     async fn list_leases(
         &self,
         broker: &str,
         command: Command,
         due: &PendingRecount,
-    ) -> Option<(LeaseList, u64)> {
+    ) -> Option<BrokerCount> {
         let answer = self.ask(broker, command, RECOUNT_TIMEOUT - ANSWER_TIMEOUT).await.ok()?;
         let epoch = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
         match answer.code {
@@ -76,26 +96,30 @@ impl MessageService {
                 {
                     list.leases.retain(|lease| lease.pop_time >= end_ms);
                 }
-                // A handler that is not told of a cancellation or a timeout keeps its thread.
-                let revoked = answer.ext.get(REVOKED_JOBS).filter(|_| due.sees_acks());
-                let revoked = revoked.and_then(|it| serde_json::from_str::<Vec<_>>(it).ok());
-                for (topic, queue_id, offset, pop_time) in revoked.unwrap_or_default() {
-                    let deadline = i64::MAX;
-                    list.leases.push(LeaseView {
-                        topic,
-                        queue_id,
-                        offset,
-                        pop_time,
-                        deadline,
-                        ..LeaseView::default()
-                    });
-                }
-                Some((list, epoch))
+                let revoked_jobs = json_field(&answer, REVOKED_JOBS);
+                let revoked_members = json_field(&answer, REVOKED_MEMBERS);
+                Some(BrokerCount { list, epoch, revoked_jobs, revoked_members })
             }
-            response::SUBSCRIPTION_GROUP_NOT_EXIST => Some((LeaseList::default(), epoch)),
+            response::SUBSCRIPTION_GROUP_NOT_EXIST => {
+                Some(BrokerCount { epoch, ..BrokerCount::default() })
+            }
             _ => None,
         }
     }
+}
+
+fn json_field<T: DeserializeOwned + Default>(answer: &Command, name: &str) -> T {
+    answer.ext.get(name).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// Returns whether every member has had a job revoked, at any of the brokers.
+///
+/// Their acks may have been lost, and then idle members would all wait for each other.
+fn have_all_revoked_jobs(counts: &[Option<BrokerCount>]) -> bool {
+    let views = counts.iter().flatten().map(|count| &count.revoked_members);
+    let members = views.clone().map(|(members, _)| *members).max().unwrap_or(0);
+    let affected: BTreeSet<_> = views.flat_map(|(_, hashes)| hashes).collect();
+    members > 1 && affected.len() >= members
 }
 
 /// Returns whether a lease has neither expired nor been released.

@@ -169,12 +169,7 @@ async fn a_cancelled_job_keeps_its_slot_until_its_listener_returns() {
     assert_waiting(&[&longest_waiting]).await;
     let other = poll(&idle, "t", "a");
     rig.until_polls(1).await;
-    let mut cancel = Command::request(own::CANCEL_MESSAGE);
-    for (key, value) in [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")]
-    {
-        cancel.ext.set(key, value);
-    }
-    rig.ok(cancel).await;
+    cancel_first_job(&rig).await;
     rig.fill("t", 3).await;
     let other = served(other).await;
     assert_waiting(&[&longest_waiting]).await;
@@ -183,4 +178,38 @@ async fn a_cancelled_job_keeps_its_slot_until_its_listener_returns() {
     assert_waiting(&[&longest_waiting]).await;
     busy.ack(&cancelled[0]).await;
     assert_eq!(served(longest_waiting).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_whose_cancelled_jobs_are_at_different_brokers_do_not_wait_for_each_other() {
+    let mut a = BrokerRig::with_slots("a", "1").await;
+    let b = BrokerRig::with_slots("b", "1").await;
+    a.address = format!("{};{}", a.address, b.address);
+    let sidecar = a.sidecar("s", "").await;
+    let (mut clients, mut polls) = (Vec::new(), Vec::new());
+    for (rig, name) in [(&a, "a"), (&b, "b")] {
+        let client = Client::new(&sidecar.endpoint, name, "g").await;
+        rig.fill("t", 1).await;
+        assert_eq!(served(poll(&client, "t", name)).await.len(), 1);
+        polls.push(poll(&client, "t", name));
+        clients.push(client);
+    }
+    // Meanwhile both brokers learn of both members.
+    assert_waiting(&[&polls[0], &polls[1]]).await;
+    for rig in [&a, &b] {
+        cancel_first_job(rig).await;
+        rig.fill("t", 2).await;
+    }
+    for waiting in polls {
+        assert_eq!(served(waiting).await.len(), 1);
+    }
+}
+
+async fn cancel_first_job(rig: &BrokerRig) {
+    let mut cancel = Command::request(own::CANCEL_MESSAGE);
+    for (key, value) in [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")]
+    {
+        cancel.ext.set(key, value);
+    }
+    rig.ok(cancel).await;
 }
