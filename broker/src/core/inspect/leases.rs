@@ -155,10 +155,12 @@ impl Inspector {
         if holders.is_empty() {
             return None;
         }
-        let members = state.members.lock().reported.heard_ms(name);
-        let affected = members.keys().filter(|id| holders.contains(&state.holders.find(Some(id))));
-        let hashes = affected.take(REVOKED_MEMBERS_MAX).map(|id| KeyHash::of(id).0).collect();
-        Some((members.len().min(REVOKED_MEMBERS_MAX), hashes))
+        let members = state.members.lock().reported.id_hashes(name, REVOKED_MEMBERS_MAX);
+        // Every member asks, so a large group is not searched. There, former members count too.
+        let is_member = |hash: &u64| members.len() == REVOKED_MEMBERS_MAX || members.contains(hash);
+        let ids = holders.into_iter().map(|holder| state.holders.name(holder).unwrap_or_default());
+        let affected = ids.map(|id| KeyHash::of(&id).0).filter(is_member);
+        Some((members.len(), affected.take(REVOKED_MEMBERS_MAX).collect()))
     }
 
     pub(super) fn lease_view(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use waybill_protocol::internal::members::{MemberList, MemberReport};
+use waybill_store::KeyHash;
 
 use super::{Member, MemberSource};
 use crate::limits;
@@ -158,6 +159,16 @@ impl ReportedMembers {
             }
         }
         heard
+    }
+
+    /// Returns the hashes of at most `max` of the ids that [`Self::heard_ms`] lists.
+    pub(in crate::core) fn id_hashes(&self, group: &str, max: usize) -> BTreeSet<u64> {
+        let mut reports = self.groups.get(group).into_iter().flat_map(|it| it.values().flatten());
+        let mut hashes = BTreeSet::new();
+        while let Some(report) = reports.next().filter(|_| hashes.len() < max) {
+            hashes.insert(KeyHash::of(if report.is_remoting { "" } else { &report.client }).0);
+        }
+        hashes
     }
 
     pub(super) fn has_other(&self, group: &str, client: &str) -> bool {
