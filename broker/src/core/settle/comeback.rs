@@ -39,15 +39,17 @@ impl Settler {
         let comeback = Comeback { absence, sidecar_ms, back_ms: self.state.now() };
         self.reinstate(&leases, |stranded, row| {
             let before = Lease::restore(stranded.lease);
-            Some(match row {
+            let until_ms = match row {
                 // A pop may announce a return, but only a vouch adopts.
-                _ if before.is_adoptable() => comeback.back_ms + OFFER_AGAIN_MS,
+                _ if before.is_adoptable() => return Some(comeback.back_ms + OFFER_AGAIN_MS),
                 // A simple consumer fails a job by letting its lease expire, and a second expiry
                 // would show the readers of the dead-letter topic a second letter.
                 None if absence.reconnect == Reconnect::Backoff => return None,
                 Some(row) if row.is_released() => comeback.back_ms + stranded.left_ms,
-                _ => comeback.deadline_ms(stranded.left_ms).max(before.deadline_ms()),
-            })
+                _ => comeback.deadline_ms(stranded.left_ms),
+            };
+            // After a reboot with an earlier date, the comeback may lie before the outage began.
+            Some(until_ms.max(before.deadline_ms()))
         });
         self.state.outages.update(|table| table.remove_client(id, Some(comeback)));
         (!leases.is_empty()).then_some(comeback)
@@ -78,7 +80,7 @@ impl Settler {
         self.reinstate(&leases, |stranded, row| {
             row.is_none_or(|row| !row.is_leased(now_ms)).then(|| {
                 holders.push(Arc::clone(&stranded.client));
-                now_ms + stranded.left_ms
+                (now_ms + stranded.left_ms).max(Lease::restore(stranded.lease).deadline_ms())
             })
         });
         // The row does not always show that the holder has given up the job.
