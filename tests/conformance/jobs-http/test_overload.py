@@ -67,6 +67,8 @@ def test_a_full_port_ends_only_calls_that_wait(stack: Stack, folder: Path) -> No
     until("all wait", lambda: teams.metric(USED, 'resource="connections"') == len(waits))
     os.kill(teams.pids[1], signal.SIGSTOP)
     try:
+        # Its threads run on until one of them has taken the signal.
+        os.waitid(os.P_PID, teams.pids[1], os.WSTOPPED)
         short = [teams.begin(path), teams.begin("topics/a/groups/a/receive", b'{"waitMs":0}')]
         # Nothing shows that the sidecar has read them. If it has not, the test only proves less.
         time.sleep(0.2)

@@ -131,6 +131,9 @@ def run(agent: toolbox.Agent, servers: list[toolbox.Server]) -> Iterator[tuple[s
                     break
             print(json.dumps([marks, command, *outputs]), file=log)
             yield name, problems
+    # The next version's commands list this group too, which may not have committed `sendMessage`.
+    for server in servers:
+        agent.catch_up(server, f"{agent.version}-live", agent.version)
 
 
 @pytest.fixture(scope="module")
