@@ -88,6 +88,5 @@ book: ## Build the manual as a book with search, in target/book
 	@scripts/setup book
 	@scripts/book
 
-bench: ## Measure against Apache RocketMQ, NATS and the disk (takes about two hours)
+bench: ## Measure against Apache RocketMQ, NATS and the disk (takes about four hours)
 	@bench/run
-	@bench/drill
