@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shutil
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import waybill
 from harness import LIMIT_S, command, ports
 from harness.waiting import until
 from support import Cluster, echo_on
+from waybill._connection import AsyncConnection
 
 
 def test_tasks_share_requests_and_keep_to_the_concurrency(stack, tmp_path):
@@ -89,6 +91,35 @@ def test_an_invalid_send_fails_only_its_caller(site):
 
     assert asyncio.run(main()) == ["Run", "Rejected", "Run", "Rejected", "Rejected"]
     assert site.counts()["waiting"] == 2
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_a_request_that_is_too_large_costs_the_next_no_try(site, monkeypatch, is_blocking):
+    echo = echo_on(site.queue())
+    echo.send(0)
+    monkeypatch.delattr("waybill._transport.Transport.pause")
+
+    async def send(value):
+        return echo.send(value) if is_blocking else await echo.asend(value)
+
+    async def main():
+        return await asyncio.gather(send("x" * 18_000_000), send(1), return_exceptions=True)
+
+    assert [type(it) for it in asyncio.run(main())] == [waybill.Rejected, waybill.Run]
+
+
+def test_a_connection_can_be_closed_after_a_hang_up_during_its_write(stack):
+    listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+
+    async def main():
+        await (connection := AsyncConnection()).open(*listener.getsockname(), None, LIMIT_S)
+        connection.write(bytes(32 << 20), LIMIT_S)
+        with listener.accept()[0] as peer, peer.makefile("rb") as request:
+            peer.shutdown(socket.SHUT_WR)
+            await asyncio.to_thread(request.read)
+        connection.close()
+
+    asyncio.run(main())
 
 
 def test_lost_responses_double_nothing(stack, tmp_path):

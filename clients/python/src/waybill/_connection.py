@@ -56,7 +56,9 @@ class Connection(ABC):
         self.body += part
 
     def on_message_complete(self) -> None:
-        self.is_complete, self.keeps_alive = True, self._parser.should_keep_alive()
+        self.is_complete = True
+        # A server hangs up on a request that is too large to read, and may not announce that.
+        self.keeps_alive = self._parser.should_keep_alive() and self.status != 413
         self._idle_since = time.monotonic()
 
 
@@ -102,6 +104,7 @@ class AsyncConnection(Connection, asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._reader: asyncio.Future[None] | None = None
         self._error: Exception | None = None
+        self._is_lost = False
 
     async def open(self, host: str, port: int, tls: ssl.SSLContext | None, timeout: float) -> None:
         # Before Python 3.12, `wait_for` can swallow the caller's cancellation.
@@ -132,7 +135,8 @@ class AsyncConnection(Connection, asyncio.BufferedProtocol):
             self._reader = None
 
     def close(self) -> None:
-        if not self._loop.is_closed():
+        # asyncio cannot abort a transport that has closed at the end of a long write.
+        if not (self._is_lost or self._loop.is_closed()):
             self._transport.abort()
 
     def reuse(self) -> bool:
@@ -154,6 +158,7 @@ class AsyncConnection(Connection, asyncio.BufferedProtocol):
         self._wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._is_lost = True
         self._error = exc or ConnectionError("the connection was closed")
         self._wake()
 
