@@ -10,6 +10,7 @@ from pathlib import Path
 
 import app
 import pytest
+import waybill.testing
 from harness import LIMIT_S
 from harness.waiting import until
 from support import APP, Cluster, echo_on
@@ -151,3 +152,15 @@ def test_the_heartbeat_timeout_is_the_length_of_a_stream(stack, tmp_path, monkey
     monkeypatch.setenv("WAYBILL_HEARTBEAT_TIMEOUT_MS", "1000")
     site.work(queue)
     until("a second stream", lambda: link.count(b'"forMs":1000') > 1)
+
+
+@pytest.mark.parametrize("library", [".", "lib/python3/site-packages"], ids=["target", "user"])
+def test_the_test_server_is_found_where_pip_has_put_it(tmp_path, monkeypatch, library):
+    (info := tmp_path / library / "waybill_server-1.dist-info").mkdir(parents=True)
+    (info / "METADATA").write_text("Name: waybill-server\nVersion: 1\n")
+    (info / "RECORD").write_text(f"{'../' * (2 if library == '.' else 3)}bin/waybill,,\n")
+    (program := tmp_path / "bin/waybill").parent.mkdir()
+    program.touch(0o755)
+    monkeypatch.syspath_prepend(info.parent)
+    monkeypatch.delenv("WAYBILL_SERVER_BINARY")
+    assert waybill.testing._find_program() == str(program)

@@ -1,6 +1,7 @@
 """A real server for tests. With pytest, use the fixture `waybill_server`."""
 
 import contextlib
+import importlib.metadata
 import json
 import os
 import selectors
@@ -67,8 +68,19 @@ def _start(stack: contextlib.ExitStack) -> str:
 
 
 def _find_program() -> str:
-    folders = [os.path.dirname(sys.executable), sysconfig.get_path("scripts"), *os.get_exec_path()]
+    folders = [os.path.dirname(sys.executable), sysconfig.get_path("scripts")]
+    folders += [*_package_folders(), *os.get_exec_path()]
     name = os.environ.get("WAYBILL_SERVER_BINARY") or "waybill"
     if not (program := shutil.which(name, path=os.pathsep.join(folders))):
         raise Error(f"cannot find {name}; install waybill-server, or set WAYBILL_SERVER_BINARY")
     return os.path.abspath(program)
+
+
+def _package_folders() -> Iterator[str]:
+    """Yields the folders in which an installer may have put the program of waybill-server."""
+    for package in importlib.metadata.distributions(name="waybill-server"):
+        # After `pip install --target`, the recorded path is wrong.
+        yield str(package.locate_file("bin"))
+        for file in package.files or ():
+            if file.name == "waybill":
+                yield os.path.dirname(file.locate())
