@@ -314,6 +314,14 @@ def test_an_old_worker_leaves_a_new_function_to_others_for_a_while(site):
     assert (run.result(0), forgotten.result(0)) == ([1, None], [1, 17])
 
 
+def test_a_job_that_is_left_to_others_says_why(site):
+    echo_on(queue := site.queue()).send(1)
+    typo, untagged = site.send("typo", "{}"), site.call("messages", {"body": "{}"})["messageId"]
+    queue.drain()
+    assert site.job(typo).get("error") == "a worker of q has no function 'typo'"
+    assert "the tag names the function" in site.job(untagged)["error"]
+
+
 TRACED = """
 import waybill
 queue = waybill.Queue("q")

@@ -17,9 +17,10 @@ from ._job import Job, StopReason
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped, nack_for
 from ._schedule import TICK_PROPERTY, TICK_TAG, Schedule, read_time
 from ._threads import Threads
-from ._wire import Fields, log
+from ._wire import Fields, log, printable
 
 ROLLOUT_S, UNKNOWN_SNOOZE_S = 600, 10
+UNTAGGED = "function '' (the job has no tag, and the tag names the function)"
 PARENT_CHECK_S = 5
 # The server hangs up on a far larger request, which would look like an outage.
 RESULT_BYTES = 4 << 20
@@ -67,7 +68,7 @@ class Attempt:
                 await _saved_ends.keep(self.delivery.channel, self._message)
                 return "ack", {}
             if not (function := registry.functions.get(self._tag)):
-                return self._unknown(f"function {self._tag!r}")
+                return self._unknown(f"function {self._tag!r}" if self._tag else UNTAGGED)
             return await self._call(function, threads)
         except GeneratorExit:
             raise
@@ -144,7 +145,9 @@ class Attempt:
             log.warning("this worker has no %s, and leaves job %s to others", what, self.job.id)
         if not since or now - since < ROLLOUT_S * 1000:
             checkpoint.state["unknownSince"] = since or now
-            return "nack", nack_for(Snooze(UNKNOWN_SNOOZE_S)) | {"checkpoint": checkpoint.text()}
+            reason = printable(f"a worker of {self.delivery.channel.queue.name} has no {what}")
+            snooze = nack_for(Snooze(UNKNOWN_SNOOZE_S))
+            return "nack", snooze | {"error": reason, "checkpoint": checkpoint.text()}
         log.warning("no worker has %s, so job %s ends", what, self.job.id)
         if self._tag == TICK_TAG:
             return "ack", {}
