@@ -72,7 +72,10 @@ export class Delivery extends Job {
     if (tag === TICK_TAG) return this.#fire(schedules);
     if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
     const target = functions.get(tag);
-    if (!target?.hasHandler) return this.#leaveToOthers(`no handler for "${tag}"`);
+    if (!target?.hasHandler) {
+      const hint = tag ? "" : " (the job has no tag, and the tag names the function)";
+      return this.#leaveToOthers(`no handler for "${tag}"${hint}`);
+    }
     delete this.#stored.state.unknownSince;
 
     let outcome: Outcome | undefined;
@@ -134,6 +137,7 @@ export class Delivery extends Job {
 
   #outcomeOf(thrown: unknown): Outcome | undefined {
     if (this.#stopped?.reason === "shutdown") return undefined;
+    if (this.#stopped?.reason === "cancelled") return ["nack", {}];
     if (this.#stopped) return ["nack", { error: this.#stopped.message }];
     if (thrown instanceof Snooze) {
       const snooze = { count: false, delayMs: thrown.delayMs };

@@ -196,6 +196,22 @@ describe("a worker", { concurrency: 4 }, () => {
     assert.equal((await failureOf(run)).state, "cancelled");
   });
 
+  it("logs no failure for a cancelled job", async (t) => {
+    const scene = await Scene.open(t, server);
+    let hasBegun = false;
+    const slow = scene.queue.job("slow", async (_, job) => {
+      hasBegun = true;
+      await stopOf(job);
+      job.signal.throwIfAborted();
+    });
+    const stop = scene.work({ drainTimeoutMs: Infinity });
+    const run = await slow.send();
+    await until(() => hasBegun);
+    await run.cancel();
+    await stop();
+    assert.doesNotMatch(scene.warnings.join(), /has failed/);
+  });
+
   for (const setting of ["jobTimeoutMs", "stallTimeoutMs"]) {
     it(`tells a job that exceeds ${setting}`, async (t) => {
       const scene = await Scene.open(t, server, { [setting]: 1000, retries: 0 });
@@ -225,6 +241,14 @@ describe("a worker", { concurrency: 4 }, () => {
     await scene.outlastRollout();
     scene.work();
     assert.match((await failureOf(second)).error ?? "", /no handler for "novel"/);
+  });
+
+  it("explains a job without a tag", async (t) => {
+    const scene = await Scene.open(t, server);
+    await scene.queue.job("known", () => 1).send();
+    await scene.call(`topics/${scene.name}/messages`, { body: "{}" });
+    await scene.queue.drain();
+    assert.match(scene.requests("/nack")[0]?.body ?? "", /the tag names the function/);
   });
 
   for (const cause of ["its drain timeout", "its pod's end"]) {
