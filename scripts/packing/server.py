@@ -70,13 +70,15 @@ def write_npm(out: Path, name: str, version: str, files: list[Path], **fields: o
 
 def write(out: Path, version: str, programs: list[Path]) -> None:
     """Writes all packages of the server. Each program is for another architecture."""
-    platforms: dict[str, str] = {}
+    platforms: dict[str, object] = {}
     for program in sorted(programs, key=layers.machine_of):
         cpu = NPM_CPUS[layers.machine_of(program)]
         if (name := f"{NAME}-linux-{cpu}") in platforms:
             raise ValueError(f"there are two programs for {cpu}: leave one out")
-        platforms[name] = version
+        platforms[name] = {"optional": True}
         write_wheel(out, version, program)
         write_npm(out, name, version, [program], os=["linux"], cpu=[cpu], libc=["glibc"])
     files = sorted(Path(__file__).with_name("npm").iterdir())
-    write_npm(out, NAME, version, files, bin={"waybill": "waybill"}, optionalDependencies=platforms)
+    # Anybody could own these names in a registry, and npm asks it even for an optional entry of
+    # `peerDependencies`. This field alone makes pnpm and Yarn link the package, and npm needs none.
+    write_npm(out, NAME, version, files, bin={"waybill": "waybill"}, peerDependenciesMeta=platforms)

@@ -39,7 +39,10 @@ class Packages(unittest.TestCase):
             with tarfile.open(one / f"{name}-1.0.0.tgz") as tar:
                 return json.load(tar.extractfile("package/package.json"))
 
-        platforms = manifest("waybill-server")["optionalDependencies"]
+        launcher = manifest("waybill-server")
+        for field in ("dependencies", "optionalDependencies", "peerDependencies"):
+            self.assertNotIn(field, launcher, "an installer would ask a registry for these names")
+        platforms = launcher["peerDependenciesMeta"]
         self.assertEqual([manifest(name)["cpu"] for name in platforms], [["arm64"], ["x64"]])
 
     def test_two_programs_for_one_architecture_are_rejected(self) -> None:

@@ -120,7 +120,11 @@ def test_node(packages: Path, folder: Path, stack: ExitStack) -> None:
     project.write("package.json", "{}")
     project.install("Node", packages)
     project.run("npm", "ci")
-    assert "--data-dir" in project.run("npx", "--no", "waybill", "help", "standalone")
+    version = project.run(launcher := project.programs / "waybill", "--version")
+    project.write("noisy.cjs", 'console.log("loaded"); setInterval(() => {}, 1000);')
+    for options in ("--input-type=module", "--require ./noisy.cjs", "--import ./noisy.cjs"):
+        words = "env", f"NODE_OPTIONS={options}", launcher, "--version"
+        assert command.run(*words, **project.context).strip() == version
     job = NODE_IMPORTS["mjs"] + NODE_JOB
     send = 'console.log(await (await shout.send({ word: "hello" })).result());'
     worker = project.write("worker.mjs", job + "await words.work();")
