@@ -76,7 +76,7 @@ impl Problem {
 
             Self::PollingTime { old_client: true }
             | Self::TooManyMessages
-            | Self::EarlierFailed
+            | Self::EarlierFailed(_)
             | Self::NoSystemProperties
             | Self::TextControl(_)
             | Self::RecoveryTooLong(_)

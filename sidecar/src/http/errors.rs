@@ -116,6 +116,13 @@ impl Failure {
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
+        // A caller that repeats the earlier message must not drop those behind it.
+        if let Problem::EarlierFailed(cause) = &problem
+            && let cause = Self::from(Problem::clone(cause))
+            && cause.is_retryable()
+        {
+            return Self { message: format!("{problem}: {}", cause.message), ..cause };
+        }
         let advice = match problem {
             Problem::Backend(BackendError::Timeout) => "; the call may still have taken effect",
             Problem::Backend(BackendError::NotSupported) => "; it needs a newer Waybill broker",

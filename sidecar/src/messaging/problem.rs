@@ -67,7 +67,7 @@ pub enum Problem {
     #[error("topic in message is not same")]
     TopicsDiffer,
     #[error("not sent, because an earlier message of its message group or lite topic has failed")]
-    EarlierFailed,
+    EarlierFailed(Box<Self>),
     #[error("message has no system properties")]
     NoSystemProperties,
     #[error("message body cannot be empty")]

@@ -4,43 +4,21 @@ use std::collections::HashMap;
 use std::slice;
 
 use futures::{StreamExt as _, stream};
+use waybill_protocol::deduplication::Deduplication;
 
+use super::lanes::{Kind, Lane, is_one_lane, rounds, size};
 use super::new_message::{NewMessage, validate};
 use super::{Caller, Messaging, Problem, SentMessage, permissions, rules};
 use crate::limits;
 
 /// The lanes of one call that are sent at once. A broker commits them together.
 const LANES_IN_FLIGHT: usize = 256;
-/// Room for what the stored form adds to a message.
-const OVERHEAD_BYTES: usize = 256;
 /// The size of a batch with `once`, whose ids must fit into one question between brokers.
 const ONCE_BYTES: usize = 512 * 1024;
+/// Ample time for a message to reach its broker.
+const ARRIVAL_MS: i64 = 1_000;
 
 type SendResult = Result<SentMessage, Problem>;
-
-/// Messages that can share a request, each with its index in the call.
-type Lane = Vec<(usize, NewMessage)>;
-
-#[derive(PartialEq, Eq, Hash)]
-struct LaneKey {
-    message_group: String,
-    lite_topic: String,
-    priority: Option<i32>,
-    /// False for ordered messages, which must share their lane.
-    is_once: bool,
-}
-
-impl LaneKey {
-    /// Returns `None` for a message that needs a recall handle or a transaction id of its own.
-    fn of(message: &NewMessage) -> Option<Self> {
-        (message.due_ms.is_none() && !message.is_half).then(|| Self {
-            message_group: message.message_group.clone(),
-            lite_topic: message.lite_topic.clone(),
-            priority: message.priority,
-            is_once: message.is_once && message.order_key().is_none(),
-        })
-    }
-}
 
 impl Messaging {
     /// Stores messages of `topic`, and returns one result for each, in order.
@@ -58,11 +36,11 @@ impl Messaging {
         let admitted = self.admit_list(caller, topic, messages.len()).await;
         admitted.inspect_err(|problem| self.count_refusal(topic, problem))?;
         self.allow_long_delays(&mut messages).await?;
-        let mut sends = Vec::new();
-        for lane in lanes(messages) {
-            sends.push(self.send_lane(caller, lane));
-        }
-        let mut results = stream::iter(sends).buffer_unordered(LANES_IN_FLIGHT).concat().await;
+        let mut results = if is_one_lane(&messages) {
+            self.send_lane(caller, messages.into_iter().enumerate().collect(), &mut None).await
+        } else {
+            self.send_rounds(caller, topic, messages).await
+        };
         results.sort_by_key(|(index, _)| *index);
         Ok(results.into_iter().map(|(_, result)| result).collect())
     }
@@ -76,28 +54,71 @@ impl Messaging {
         self.check_types(topic, []).await
     }
 
-    async fn send_lane(&self, caller: &Caller, lane: Lane) -> Vec<(usize, SendResult)> {
+    async fn send_rounds(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        messages: Vec<NewMessage>,
+    ) -> Vec<(usize, SendResult)> {
+        // If the topic cannot be found, the sends say so.
+        let config = self.messages.topic_config(topic).await.ok();
+        let deduplication = config.as_ref().and_then(|it| Deduplication::of(&it.attributes));
+        let (mut results, mut failures) = (Vec::with_capacity(messages.len()), HashMap::new());
+        for lanes in rounds(messages, deduplication.map(|it| it.by)) {
+            let mut sends = Vec::with_capacity(lanes.len());
+            for lane in lanes {
+                let key = lane.first().and_then(|(_, message)| message.order_key().cloned());
+                let mut failure = failures.get(&key).cloned();
+                sends.push(async move {
+                    let sent = self.send_lane(caller, lane, &mut failure).await;
+                    (sent, failure.map(|problem| (key, problem)))
+                });
+            }
+            let mut sends = stream::iter(sends).buffer_unordered(LANES_IN_FLIGHT);
+            while let Some((sent, failure)) = sends.next().await {
+                results.extend(sent);
+                failures.extend(failure);
+            }
+        }
+        results
+    }
+
+    /// An ordered lane stops at its first `failure`, which may be of an earlier round.
+    async fn send_lane(
+        &self,
+        caller: &Caller,
+        lane: Lane,
+        failure: &mut Option<Problem>,
+    ) -> Vec<(usize, SendResult)> {
         let is_ordered = lane.first().is_some_and(|(_, message)| message.order_key().is_some());
         let (config, now_ms) = (self.config.get(), self.clock.now_ms());
         let bytes_max = self.body_max().min(limits::BATCH_BODY_BYTES);
         let mut results = Vec::with_capacity(lane.len());
         let mut rest = lane.into_iter().peekable();
-        let mut is_broken = false;
-        while !is_broken && let Some(is_once) = rest.peek().map(|(_, next)| next.is_once) {
-            let bytes_max = if is_once { bytes_max.min(ONCE_BYTES) } else { bytes_max };
-            let (mut indexes, mut batch) =
-                (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
+        while failure.is_none()
+            && let Some((_, first)) = rest.peek()
+        {
+            let bytes_max = if first.is_once { bytes_max.min(ONCE_BYTES) } else { bytes_max };
+            let kind = Kind::of(first);
+            let most = if kind.is_some() { rest.len() } else { 1 };
+            let (mut indexes, mut batch) = (Vec::with_capacity(most), Vec::with_capacity(most));
             let mut bytes = 0;
-            while !is_broken
-                && let Some((index, message)) = rest.next_if(|(_, next)| {
-                    next.is_once == is_once && (bytes == 0 || bytes + size(next) <= bytes_max)
+            while failure.is_none()
+                && batch.len() < most
+                && let Some((index, mut message)) = rest.next_if(|(_, next)| {
+                    Kind::of(next) == kind && (bytes == 0 || bytes + size(next) <= bytes_max)
                 })
             {
                 if let Err(problem) = validate(slice::from_ref(&message), &config, now_ms) {
                     self.count_refusal(&message.topic, &problem);
+                    *failure = is_ordered.then(|| problem.clone());
                     results.push((index, Err(problem)));
-                    is_broken = is_ordered;
                     continue;
+                }
+                // A message that is due on arrival would overtake those that wait for the timer.
+                if let Some(due_ms) = message.due_ms.filter(|ms| is_ordered && *ms > now_ms) {
+                    let least_ms = self.clock.now_ms() + (due_ms - now_ms).min(ARRIVAL_MS);
+                    message.due_ms = Some(due_ms.max(least_ms));
                 }
                 bytes += size(&message);
                 indexes.push(index);
@@ -108,37 +129,15 @@ impl Messaging {
             }
             let sent = Box::pin(self.send_batch(caller, batch, true)).await;
             let sent = sent.unwrap_or_else(|problem| vec![Err(problem); indexes.len()]);
-            is_broken |= is_ordered && sent.iter().any(Result::is_err);
+            if is_ordered && let Some(problem) = sent.iter().find_map(|it| it.as_ref().err()) {
+                *failure = Some(problem.clone());
+            }
             results.extend(indexes.into_iter().zip(sent));
         }
-        results.extend(rest.map(|(index, _)| (index, Err(Problem::EarlierFailed))));
+        if let Some(cause) = failure {
+            let problem = Problem::EarlierFailed(Box::new(cause.clone()));
+            results.extend(rest.map(|(index, _)| (index, Err(problem.clone()))));
+        }
         results
     }
-}
-
-fn lanes(messages: Vec<NewMessage>) -> Vec<Lane> {
-    let first = messages.first().and_then(LaneKey::of);
-    if first.is_some() && messages.iter().all(|message| LaneKey::of(message) == first) {
-        return vec![messages.into_iter().enumerate().collect()];
-    }
-    let mut lanes: Vec<Lane> = Vec::new();
-    let mut numbers = HashMap::new();
-    for (index, message) in messages.into_iter().enumerate() {
-        let mut number = lanes.len();
-        if let Some(key) = LaneKey::of(&message) {
-            number = *numbers.entry(key).or_insert(number);
-        }
-        match lanes.get_mut(number) {
-            Some(lane) => lane.push((index, message)),
-            None => lanes.push(vec![(index, message)]),
-        }
-    }
-    lanes
-}
-
-fn size(message: &NewMessage) -> usize {
-    let properties = message.user_properties.iter().map(|(key, value)| key.len() + value.len());
-    let texts = [&message.tag, &message.message_id, &message.trace_context];
-    let texts = message.keys.iter().chain(texts).map(String::len);
-    OVERHEAD_BYTES + message.body.len() + properties.chain(texts).sum::<usize>()
 }

@@ -1,0 +1,70 @@
+"""A batch has the effect of its messages sent one by one."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from caller import Cluster, Queue, codes
+from harness.waiting import until
+from test_queues import FIRST_USE, JobQueue, repeats
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Has one broker, which creates job queues on first use."""
+    with contextlib.ExitStack() as stack:
+        yield Cluster(stack, tmp_path_factory.mktemp("batches"), **FIRST_USE)
+
+
+def ordered(body: str, key: str = "k", **fields: object) -> dict[str, object]:
+    """Returns a message with an order key."""
+    return {"body": body, "messageGroup": key, **fields}
+
+
+def test_delayed_messages_keep_their_order(cluster: Cluster) -> None:
+    """Each has its own request."""
+    queue, bodies = JobQueue(cluster, "delayed", ordered=True), [str(n) for n in range(40)]
+    results = queue.send_list([ordered(body, delayMs=3000) for body in bodies])
+    assert len({result["recallHandle"] for result in results}) == len(bodies)
+    assert queue.finish(len(bodies)) == bodies
+
+
+def test_a_failure_stops_only_its_order_key(cluster: Cluster) -> None:
+    """That includes delayed messages, and a repeat that waits for its original."""
+    queue = JobQueue(cluster, "stopped", ordered=True)
+    stopped = [ordered("later", delayMs=60_000), ordered("repeat", uniqueKey="u"), ordered("last")]
+    results = queue.send_list([ordered("other", "j", uniqueKey="u"), ordered(""), *stopped])
+    assert codes(results) == ["OK", "MESSAGE_BODY_EMPTY"] + ["BAD_REQUEST"] * 3
+    assert queue.counts() == {"waiting": 1}
+
+
+def test_messages_behind_a_full_queue_are_retryable(cluster: Cluster) -> None:
+    """The batch is too large for one request."""
+    queue = JobQueue(cluster, "full", ordered=True, maxUnfinished=1)
+    until("it is full", lambda: codes(queue.send_list([ordered("x")])) != ["OK"])
+    errors = [result["error"] for result in queue.send_list([ordered("x" * 10_000)] * 300)]
+    assert "an earlier message" in errors[-1]["message"]
+    assert {(error.get("reason"), error["retryable"]) for error in errors} == {("QUEUE_FULL", True)}
+
+
+@pytest.mark.parametrize("field", ["uniqueKey", "messageId", "keys"])
+def test_the_first_of_two_repeats_is_stored(cluster: Cluster, field: str) -> None:
+    """Each of the two requests has the original of a message in the other."""
+    kinds: list[dict[str, Any]] = [{"priority": 1}, {"priority": 2}]
+    if field == "keys":
+        queue = Queue(cluster, field, "--type fifo --dedup-window 1h --dedup-by key")
+        kinds = [{"messageGroup": "j"}, {"messageGroup": "k"}]
+    else:
+        queue = JobQueue(cluster, field)
+    common = {"body": "x", "once": field == "messageId"}
+    entries = [("a", 0), ("b", 1), ("a", 1), ("b", 0)]
+    results = queue.send_list([common | {field: name} | kinds[kind] for name, kind in entries])
+    assert repeats(results) == [None, None, results[0]["messageId"], results[1]["messageId"]]
+
+
+def test_an_overlong_id_fails_alone(cluster: Cluster) -> None:
+    """Only the stored form shows that it is too long."""
+    messages = [{"body": "a"}, {"body": "b", "messageId": "x" * 33_000}, {"body": "c"}]
+    results = JobQueue(cluster, "overlong").send_list(messages)
+    assert codes(results) == ["OK", "MESSAGE_PROPERTIES_TOO_LARGE", "OK"]
