@@ -100,7 +100,8 @@ fn object(body: &[u8]) -> Result<&[u8], Failure> {
     if text.len() > SMALL_BYTES && has_too_many_values(text) {
         let max = limits::ACK_ENTRIES;
         return Err(too_large(format!(
-            "a request has at most {max} entries and {VALUES_MAX} values; send less in one call"
+            "a request has at most {max} entries and {VALUES_MAX} values, of which \
+             {CONTAINERS_MAX} may be objects and lists; send less in one call"
         )));
     }
     Ok(text)

@@ -77,7 +77,8 @@ pub(super) async fn serve(socket: ClientIo, handler: Handler, closing: Cancellat
             if response.status() == StatusCode::TOO_MANY_REQUESTS {
                 link.share.release();
             }
-            if link.is_surplus() {
+            // A refusal may leave a large body unread, and hyper then hangs up without saying so.
+            if link.is_surplus() || (!is_small && response.status().is_client_error()) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 lingers.store(!is_small, Ordering::Relaxed);
             }

@@ -59,6 +59,10 @@ def test_refusals(cluster: Cluster) -> None:
         (f"{send}/batch", {"messages": [{"body": "x"}, {"bodyBase64": "?"}]}, 400, "messages[1]"),
         (f"{send}/batch", {"messages": [{"body": "x"}] * 4097}, 400, "4096"),
         (f"{send}/batch", {"messages": [{}] * 100_000}, 413, "values"),
+        (f"{send}/batch", {"messages": [{"body": [{}] * 20}] * 800}, 413, "16384 may be objects"),
+        (f"{send}/batch", {"messages": [{}, {"body": "\ud800"}]}, 400, "escape, in messages[1]"),
+        (f"{send}/batch", {"messages": [{"once": "yes"}]}, 400, "once is not true or false"),
+        (f"{send}/batch", {"messages": [{"delayMS": 1}]}, 400, "did you mean `delayMs`"),
         ("topics/%DLQ%g/messages", b"", 400, "%25"),
         ("topics/missing/messages", {"body": "x"}, 404, "missing"),
         (receive, {"invisibleMs": 1}, 400, "too small"),
@@ -70,6 +74,8 @@ def test_refusals(cluster: Cluster) -> None:
         assert text in error["message"] and not error["retryable"], (path, error)
     with queue.sidecar.begin(head(send, 0, f"Long: {'x' * 200_000}\r\n")) as connection:
         assert connection.recv(999).startswith(b"HTTP/1.1 431")
+    with queue.sidecar.begin(head(send, 17 << 20)) as connection:
+        assert b"\r\nconnection: close\r\n" in connection.recv(999)
     cluster.add_sidecar(httpEnable="false").call(send, {"body": "x"}, 501)
     assert not queue.receive(waitMs=0)
 

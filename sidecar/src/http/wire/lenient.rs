@@ -61,7 +61,11 @@ fn list<T: Lenient>(json: &str, name: &'static str) -> Result<Vec<T>> {
     }
     match members.as_slice() {
         [] => Err(Error::missing_field(name)),
-        [(_, items)] if items.starts_with('[') => parts(items).into_iter().map(T::read).collect(),
+        [(_, items)] if items.starts_with('[') => {
+            let items = parts(items).into_iter().map(T::read).enumerate();
+            let located = |index, error| Error::custom(format!("{error}, in {name}[{index}]"));
+            items.map(|(index, item)| item.map_err(|error| located(index, error))).collect()
+        }
         _ => Err(Error::custom(format!("{name} must be one list"))),
     }
 }
@@ -82,7 +86,10 @@ fn fields(json: &str) -> Result<Map<String, Value>> {
                 let wrong = || Error::custom(format!("{name} is not a whole number from 0"));
                 whole(&text(value)?).ok_or_else(wrong)?.into()
             }
-            "count" | "retry" | "once" => serde_json::from_str(value)?,
+            "count" | "retry" | "once" => {
+                let wrong = |_| Error::custom(format!("{name} is not true or false"));
+                value.parse::<bool>().map_err(wrong)?.into()
+            }
             _ => text(value)?.into(),
         };
         fields.insert(name, value);
