@@ -88,6 +88,9 @@ fn joined(ended: Result<Record, tokio::task::JoinError>) -> Result<Record, Failu
 pub(super) fn conclude(format: Format, report: &Report, record: Record) -> Result<(), Failure> {
     record.reject_foreign()?;
     output::print(format, report, Report::text)?;
+    for (label, example) in record.examples.iter().filter(|_| report.messages > 0) {
+        output::progress(format, &format!("{label}, for example: {}", example.message()));
+    }
     match record.examples.into_values().next() {
         Some(failure) if report.messages == 0 => Err(failure),
         _fine => Ok(()),

@@ -11,10 +11,15 @@ use crate::{commands, profile};
 
 /// Does nothing unless the command sends or receives jobs. The profile must have been selected.
 pub(crate) async fn open_queue(arguments: &Arguments) -> Result<(), Failure> {
-    let (Some(queue), Some(("send" | "receive" | "work", command))) =
-        (&arguments.queue, leaf(arguments))
-    else {
-        return Ok(());
+    let Some(queue) = &arguments.queue else { return Ok(()) };
+    let command = match leaf(arguments) {
+        Some(("send" | "receive" | "work", command)) => command,
+        Some(("bench", bench)) => match bench.subcommand() {
+            // The other loads go straight to a broker.
+            Some((_, load)) if load.ids().any(|id| id == "endpoint") => load,
+            _ => return Ok(()),
+        },
+        _ => return Ok(()),
     };
     let is_given = command.value_source("endpoint") == Some(ValueSource::CommandLine);
     let endpoint = match command.get_one::<String>("endpoint") {

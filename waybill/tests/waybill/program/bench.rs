@@ -90,8 +90,7 @@ fn receive_ack_consumes_exactly_its_own_messages() {
 fn batches_count_each_job_and_report_refused_entries() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    waybill.admin(&["queue", "create", "q"]).ok();
-    let load = ["--topic=q", "--group=q", "--messages=100", "--results", "--duration=1m"];
+    let load = ["--queue=q", "--messages=100", "--results", "--duration=1m"];
     for calls in ["send", "receive-ack"] {
         let report = bench(&waybill, &[&["batches", calls][..], &load].concat());
         assert_eq!(report["messages"], 100, "{report}");
