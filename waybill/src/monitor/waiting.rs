@@ -15,7 +15,11 @@ pub(crate) fn reason_text(reason: &Blocked, group: Option<&str>) -> String {
 
 /// Returns a reason's remedy, whose command names the group.
 pub(crate) fn remedy_text(reason: &Blocked, group: Option<&str>) -> String {
-    match group {
+    let unit = match reason.label() {
+        "group_rate" | "key_rate" => " N is for a second, N/m for a minute and N/h for an hour.",
+        _ => "",
+    };
+    let remedy = match group {
         // A snooze has this reason too. The remedy in JSON is released, and stays as it is.
         _ if matches!(reason, Blocked::RetryDelay { .. }) => format!(
             "A snoozed job runs again at the time that it has chosen. After a failure: {}",
@@ -25,7 +29,8 @@ pub(crate) fn remedy_text(reason: &Blocked, group: Option<&str>) -> String {
         Some(name) if name.contains('|') => reason.remedy().replace("GROUP", &format!("'{name}'")),
         Some(name) => reason.remedy().replace("GROUP", name),
         None => reason.remedy().to_owned(),
-    }
+    };
+    remedy + unit
 }
 
 /// Formats a count as `412 wait: all slots are busy (8) [slots]. Start more workers…`.

@@ -29,6 +29,7 @@ pub(super) fn open(config: BrokerConfig, data_dir: &Path) -> Result<Node, Failur
         // At startup this error is permanent: the system denies access to the directory or a file
         // in it.
         OpenError::Volume(BrokerError::Unavailable(reason)) => {
+            let reason = if data_dir.is_file() { "it is a file".to_owned() } else { reason };
             failed(reason).hint("check the owner of the directory, or --data-dir with another one")
         }
         OpenError::Volume(BrokerError::Internal(reason))

@@ -239,6 +239,7 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
     // Without a result or a dead letter, the count has ended with the lease.
     let has_count = status.attempts > 0 || !status.state.has_ended();
     let fields = [
+        ("note", job.record.snoozed.then(|| "the job is snoozed, and has not failed".to_owned())),
         ("tag", job.record.tag.clone()),
         ("cause", job.record.cause.clone()),
         ("reason", status.reason.as_ref().map(ToString::to_string)),
@@ -260,7 +261,6 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         ("note", unproven(&job.record, group)),
         ("note", key_holders(&job.record)),
         ("note", job.details_hidden.then(|| HIDDEN.to_owned())),
-        ("note", job.record.snoozed.then(|| "the job is snoozed, and has not failed".to_owned())),
     ];
     let mut out = format!("job {}: {}\n", printable(&status.message_id), status.state.word());
     for (name, value) in fields {

@@ -44,12 +44,26 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     for queue in &join(parts.into_iter()) {
         output::print(format, &Description { queue, reasons, workers: &members.by_id }, |_| {
             let mut blocks = vec![counts(queue)];
-            blocks.extend(reasons.iter().map(|jobs| count_text(jobs, name)));
+            blocks.extend(reasons.iter().map(|jobs| in_queue_commands(count_text(jobs, name))));
             blocks.extend([workers(&members, &backlog), settings(&queue.group, &members)]);
             blocks.join("\n\n")
         })?;
     }
     results.outcome
+}
+
+/// Rewrites a remedy, which names the commands for a consumer group.
+fn in_queue_commands(text: String) -> String {
+    const COMMANDS: [(&str, &str); 7] = [
+        ("`waybill group ", "`waybill queue "),
+        ("`waybill message retry`", "`waybill job retry`"),
+        ("group's `--retry-delays`", "queue's `--retry-delay`"),
+        (" --max-leases N", " --concurrency-limit N"),
+        (" --max-rate N", " --rate-limit N"),
+        (" --max-key-leases N", " --tenant-concurrency-limit N"),
+        (" --max-key-rate N", " --tenant-rate-limit N"),
+    ];
+    COMMANDS.iter().fold(text, |text, (of_group, of_queue)| text.replace(of_group, of_queue))
 }
 
 /// Returns one broker's counts, workers and waiting jobs.

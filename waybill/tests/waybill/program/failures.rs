@@ -134,7 +134,10 @@ fn a_directory_that_cannot_be_written() {
     // Put a file where the data directory belongs.
     dir.file("data", "");
     let failed = standalone(&dir, &[]);
-    failed.fails(1, &["the store in", "cannot be opened", "check the owner", "--data-dir"]);
+    failed.fails(
+        1,
+        &["the store in", "cannot be opened: it is a file", "check the owner", "--data-dir"],
+    );
     for wrong in ["retry", "another waybill"] {
         assert!(!failed.err.contains(wrong), "{}", failed.err);
     }

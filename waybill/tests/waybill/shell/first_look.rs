@@ -38,4 +38,11 @@ fn a_queue_is_described_by_counts_reasons_workers_and_settings() {
     assert_in_order(&text, &["1 running", "WORKER", worker, "job timeout: 2h\n", "retries: 5"]);
     assert_eq!(text.matches("job timeout").count(), 1, "{text}");
     assert_eq!(shell.json("queue describe videos")["workers"][worker]["jobs"], 1);
+
+    shell.run("queue update videos --rate-limit 1/h").ok();
+    for _ in 0..3 {
+        shell.run("job send --queue videos --body more").ok();
+    }
+    shell.run("message receive --queue videos --invisible 1h").ok();
+    assert_in_order(&describe(), &["`waybill queue update videos --rate-limit N`", "N/h"]);
 }
