@@ -1,6 +1,8 @@
 """A batch has the effect of its messages sent one by one."""
 
 import contextlib
+import signal
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -28,6 +30,16 @@ def test_delayed_messages_keep_their_order(cluster: Cluster) -> None:
     results = queue.send_list([ordered(body, delayMs=3000) for body in bodies])
     assert len({result["recallHandle"] for result in results}) == len(bodies)
     assert queue.finish(len(bodies)) == bodies
+
+
+def test_a_delay_outlasts_the_requests_before_it(cluster: Cluster) -> None:
+    """Only a message that waits for the broker's timer has a recall handle."""
+    queue, broker = JobQueue(cluster, "outlasts", ordered=True), cluster.brokers[0].server.process
+    queue.send_list([ordered("fills the sidecar's caches", delayMs=60_000)])
+    broker.send_signal(signal.SIGSTOP)
+    threading.Timer(1.5, broker.send_signal, [signal.SIGCONT]).start()
+    results = queue.send_list([ordered("x", delayMs=1000)] * 20)
+    assert any("recallHandle" in result for result in results[10:]), results
 
 
 def test_a_failure_stops_only_its_order_key(cluster: Cluster) -> None:
