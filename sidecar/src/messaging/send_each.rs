@@ -33,13 +33,15 @@ impl Messaging {
         topic: &str,
         mut messages: Vec<NewMessage>,
     ) -> Result<Vec<SendResult>, Problem> {
+        let called_ms = self.clock.now_ms();
         let admitted = self.admit_list(caller, topic, messages.len()).await;
         admitted.inspect_err(|problem| self.count_refusal(topic, problem))?;
         self.allow_long_delays(&mut messages).await?;
         let mut results = if is_one_lane(&messages) {
-            self.send_lane(caller, messages.into_iter().enumerate().collect(), &mut None).await
+            let lane = messages.into_iter().enumerate().collect();
+            self.send_lane(caller, lane, called_ms, &mut None).await
         } else {
-            self.send_rounds(caller, topic, messages).await
+            self.send_rounds(caller, topic, messages, called_ms).await
         };
         results.sort_by_key(|(index, _)| *index);
         Ok(results.into_iter().map(|(_, result)| result).collect())
@@ -59,6 +61,7 @@ impl Messaging {
         caller: &Caller,
         topic: &str,
         messages: Vec<NewMessage>,
+        called_ms: i64,
     ) -> Vec<(usize, SendResult)> {
         // If the topic cannot be found, the sends say so.
         let config = self.messages.topic_config(topic).await.ok();
@@ -70,7 +73,7 @@ impl Messaging {
                 let key = lane.first().and_then(|(_, message)| message.order_key().cloned());
                 let mut failure = failures.get(&key).cloned();
                 sends.push(async move {
-                    let sent = self.send_lane(caller, lane, &mut failure).await;
+                    let sent = self.send_lane(caller, lane, called_ms, &mut failure).await;
                     (sent, failure.map(|problem| (key, problem)))
                 });
             }
@@ -88,10 +91,11 @@ impl Messaging {
         &self,
         caller: &Caller,
         lane: Lane,
+        called_ms: i64,
         failure: &mut Option<Problem>,
     ) -> Vec<(usize, SendResult)> {
         let is_ordered = lane.first().is_some_and(|(_, message)| message.order_key().is_some());
-        let (config, now_ms) = (self.config.get(), self.clock.now_ms());
+        let config = self.config.get();
         let bytes_max = self.body_max().min(limits::BATCH_BODY_BYTES);
         let mut results = Vec::with_capacity(lane.len());
         let mut rest = lane.into_iter().peekable();
@@ -109,15 +113,15 @@ impl Messaging {
                     Kind::of(next) == kind && (bytes == 0 || bytes + size(next) <= bytes_max)
                 })
             {
-                if let Err(problem) = validate(slice::from_ref(&message), &config, now_ms) {
+                if let Err(problem) = validate(slice::from_ref(&message), &config, called_ms) {
                     self.count_refusal(&message.topic, &problem);
                     *failure = is_ordered.then(|| problem.clone());
                     results.push((index, Err(problem)));
                     continue;
                 }
                 // A message that is due on arrival would overtake those that wait for the timer.
-                if let Some(due_ms) = message.due_ms.filter(|ms| is_ordered && *ms > now_ms) {
-                    let least_ms = self.clock.now_ms() + (due_ms - now_ms).min(ARRIVAL_MS);
+                if let Some(due_ms) = message.due_ms.filter(|ms| is_ordered && *ms > called_ms) {
+                    let least_ms = self.clock.now_ms() + (due_ms - called_ms).min(ARRIVAL_MS);
                     message.due_ms = Some(due_ms.max(least_ms));
                 }
                 bytes += size(&message);

@@ -32,13 +32,17 @@ def test_delayed_messages_keep_their_order(cluster: Cluster) -> None:
     assert queue.finish(len(bodies)) == bodies
 
 
-def test_a_delay_outlasts_the_requests_before_it(cluster: Cluster) -> None:
+@pytest.mark.parametrize("copies", [0, 2])
+def test_a_delay_outlasts_the_requests_before_it(cluster: Cluster, copies: int) -> None:
     """Only a message that waits for the broker's timer has a recall handle."""
-    queue, broker = JobQueue(cluster, "outlasts", ordered=True), cluster.brokers[0].server.process
+    queue = JobQueue(cluster, f"outlasts-{copies}", ordered=True)
+    broker = cluster.brokers[0].server.process
     queue.send_list([ordered("fills the sidecar's caches", delayMs=60_000)])
     broker.send_signal(signal.SIGSTOP)
     threading.Timer(1.5, broker.send_signal, [signal.SIGCONT]).start()
-    results = queue.send_list([ordered("x", delayMs=1000)] * 20)
+    # A repeat waits for its original, and so do the messages behind it.
+    first = [ordered("original", "j", uniqueKey="u"), ordered("repeat", uniqueKey="u")][:copies]
+    results = queue.send_list(first + [ordered("x", delayMs=1000)] * 20)
     assert any("recallHandle" in result for result in results[10:]), results
 
 
