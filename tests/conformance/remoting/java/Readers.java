@@ -149,6 +149,8 @@ public final class Readers {
         consumer.setAutoCommit(false);
         consumer.setPullBatchSize(BATCH);
         consumer.setPullThresholdForQueue(BATCH);
+        // With more threads, the client can deliver a batch after a seek that it had fetched before.
+        if (kind == Kind.seeking) consumer.setPullThreadNums(1);
         if (kind == Kind.subscribed) consumer.subscribe(s.name, "*");
         consumer.start();
         Scene.until("a route", () -> consumer.fetchMessageQueues(s.name).contains(queue));
