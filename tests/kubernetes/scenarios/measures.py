@@ -10,7 +10,8 @@ from .shop import OPERATORS, RELEASE, broker_address, make_namespace, tool
 
 MANY = "many"
 EACH = 1000
-IDLE_S = 15
+# The interval at which the operator counts the jobs of each group.
+IDLE_S = 30
 IMAGE_MIB = 40
 # Without code, of which the kernel decides how much is resident (README.md).
 ANONYMOUS_MIB = 16
@@ -74,6 +75,8 @@ def measures(cluster):
     anonymous = max(anonymous_bytes(on_node, pod["status"]["containerStatuses"][0]["containerID"])
                     for pod in cluster.wait_pods(RELEASE, OPERATORS, 2))
     each_s = (cpu - cpu_before) / (2 * EACH)
+    wait_for("each group has had its first count", 3 * IDLE_S,
+             lambda: all("waiting" in one["status"] for one in cluster.api.list("consumergroups", MANY)), every=1)
     wait_for("nothing is written any more", 60, lambda: quiet(cluster), every=0)
     written, started = versions(cluster), time.monotonic()
     _, cpu = operators(cluster)
