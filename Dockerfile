@@ -4,7 +4,7 @@
 # are faster (docs/releases.md#optimisation). It needs rustup, Python 3.11 and openssl.
 # Each image starts from scratch and has the stripped program, its libraries and a user account.
 # Only cargo and rustup download. scripts/images builds the same images without Docker.
-# With less than 12 GB of memory, add --build-arg CARGO_BUILD_JOBS=1.
+# With less than 16 GB of memory, add --build-arg CARGO_BUILD_JOBS=1.
 
 # Any image with Rust 1.90 or newer, a C compiler and binutils.
 ARG BUILDER=rust:1-bookworm
