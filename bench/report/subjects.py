@@ -9,10 +9,22 @@ REDIS = """One client process has jobs of 1 KiB. `waybill standalone` and Redis 
 
 # The figures that open the page, by the name and unit of their rows: a title, and the other system.
 HEADLINES = {
-    ("bullmq: lists", "jobs/s"): ("Jobs a second, one Node process with lists", "BullMQ"),
-    ("bullmq: one at a time", "sends/s"): ("Sends a second, Node, one at a time", "BullMQ"),
-    ("bullmq: from a send to its job, p99", "ms"): ("From a send to its job, p99 in ms", "BullMQ"),
-    ("celery: one at a time", "jobs/s"): ("Jobs a second, Python, one at a time", "Celery"),
+    ("libraries: TypeScript, 100 at once", "jobs/s"): (
+        "Jobs a second, TypeScript, 100 at once",
+        "BullMQ",
+    ),
+    ("libraries: TypeScript, one at a time", "sends/s"): (
+        "Sends a second, TypeScript, one at a time",
+        "BullMQ",
+    ),
+    ("libraries: TypeScript, one at a time", "ms from a send to its result, p50"): (
+        "From a send to its result, TypeScript, p50 in ms",
+        "BullMQ",
+    ),
+    ("libraries: Python, one at a time", "jobs/s"): (
+        "Jobs a second, Python, one at a time",
+        "Celery",
+    ),
     ("river: finished", "jobs/s"): ("Jobs a second in PostgreSQL", "River"),
     ("batches: send", "messages/s"): ("Sends a second in batches, unsynced", "NATS"),
     ("batches: receive and ack", "messages/s"): ("Receives with acks a second, likewise", "NATS"),
