@@ -96,7 +96,7 @@ def speed(effort: Effort) -> Stage:
     rows, raw = [], {}
     with (
         peers.waybill("async") as ours,
-        peers.apache("async", "fs", broker_set=APACHE_LITE) as theirs,
+        peers.apache("async", "fs", broker_set=APACHE_LITE | peers.PATIENT) as theirs,
     ):
         for peer in (ours, theirs):
             wildcard = {"lite.bind.topic": f"{PARENT}-receive", "lite.sub.wildcard": "*"}
