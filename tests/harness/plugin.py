@@ -16,6 +16,9 @@ CHECK_LIMIT_S, SOAK_LIMIT_S = 600, 1500
 def pytest_configure(config):
     # Fixtures must end their servers also when a stage is stopped.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # Pytest removes PYTEST_CURRENT_TEST after each check, and has no option against that. A
+    # fixture's thread that copies the environment at that moment would get a KeyError.
+    pytest.MonkeyPatch().setattr("_pytest.runner._update_current_test_var", lambda *_: None)
     # So `-n` alone respects `xdist_group`. As an option in pytest.ini, it would need the plugin.
     if config.getoption("dist", None) == "load":
         config.option.dist = "loadgroup"

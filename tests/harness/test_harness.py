@@ -1,5 +1,6 @@
 """The harness itself, and how a stage judges a run of pytest."""
 
+import os
 import subprocess
 import sys
 
@@ -53,6 +54,10 @@ def test_a_stage_is_judged_by_its_own_report(sample, folder, monkeypatch, capfd)
     assert (silent.passed, silent.failed) == (0, 1)
     stages.tell_failed([outcome])
     assert "  test_sample test_bad\n      assert 1 == 2\n" in capfd.readouterr().out
+
+
+def test_pytest_leaves_the_environment_alone():
+    assert "PYTEST_CURRENT_TEST" not in list(os.environ)
 
 
 def test_two_processes_get_no_port_in_common():
