@@ -11,7 +11,8 @@ from ..long_jobs.setup import SPARE
 from . import loads
 from .pool import CALM, LABEL, SPOT_TAINT, Found, Pool, Shape, opened
 
-# Each pair shares a lane, so that only two large pools run at once.
+# Each scaler has a lane, in which large and small pools take turns. With more pools at once, pods
+# start so slowly on two cores that the pod-seconds measure the node instead of the scaler.
 SHAPES = [
     Shape("operator", 1, 3, "python"),
     Shape("operator", 1, 12, "gunicorn"),
@@ -54,7 +55,7 @@ def register(shape: Shape) -> None:
     name = f"pools-{shape.name}"
     needs = "keda" if shape.scaler == "keda" else "install"
 
-    @check(name, needs=[needs], calm=CALM, soak=True, lane=f"{shape.scaler}-{shape.slots}")
+    @check(name, needs=[needs], calm=CALM, soak=True, lane=f"pools-{shape.scaler}")
     def run(cluster: Cluster) -> str:
         """A burst, a trickle and a rollout cost no attempt, and few needless pod-seconds"""
         with opened(cluster, name, [shape], brokers=2 if shape.most > 3 else 1) as (pool,):
