@@ -94,6 +94,12 @@ class Broker(Program):
         self.kill()
         shutil.rmtree(self.volume)
 
+    def retire(self) -> None:
+        """Stops the broker, removes its volume, and waits for the puts that it has abandoned."""
+        self.stop()
+        shutil.rmtree(self.volume)
+        wait_for("the last request has arrived", LIMIT_S, lambda: not self.proxy.relays)
+
     def hosted(self) -> dict[str, Any] | None:
         """Returns the status of the log under test, if this process serves it."""
         with urllib.request.urlopen(f"http://{self.admin}/config", timeout=LIMIT_S) as page:

@@ -58,6 +58,8 @@ class StoreProxy(http.server.ThreadingHTTPServer):
         # Paths of all puts, and of those without a condition.
         self.puts: list[str] = []
         self.unconditional: list[str] = []
+        # A relay outlives its connection until it has forwarded its last request.
+        self.relays: set[Relay] = set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def close(self) -> None:
@@ -82,10 +84,12 @@ class Relay(http.server.BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         self.upstream = http.client.HTTPConnection(self.server.bucket.address, timeout=LIMIT_S)
+        self.server.relays.add(self)
         # Brokers are killed in the middle of requests.
         with contextlib.suppress(OSError, http.client.HTTPException):
             super().handle()
         self.upstream.close()
+        self.server.relays.remove(self)
 
     def log_message(self, *_: object) -> None:
         pass

@@ -79,8 +79,7 @@ def bad_objects(site: Deployment) -> str:
     broker.stop()
     broker.start()
     confirmed = Confirmed(site, site.sidecar("sidecar").endpoint, BACKLOG)
-    broker.stop()
-    shutil.rmtree(broker.volume)
+    broker.retire()
     with spoiled(site, max(site.objects(f"log/{1:020}/")), remove=True) as seal:
         broker.expect_rejection(64, seal)
     with spoiled(site, max(site.objects("checkpoint/"))) as checkpoint:
@@ -109,16 +108,14 @@ def repair(site: Deployment) -> str:
     confirmed = Confirmed(site, site.sidecar("sidecar").endpoint)
     site.admin.create_topic("fragile")
     site.admin.send("fragile", "id", b"a fragile body")
-    broker.stop()
-    shutil.rmtree(broker.volume)
+    broker.retire()
     for key in site.objects("checkpoint/"):
         site.bucket.request("DELETE", key)
     broker.expect_rejection(1, "waybill store repair")
     expect("saves everything" in store(broker, 1, "check"), "a checkpoint counts as a loss")
     store(broker, 0, "repair")
     broker.start()
-    broker.stop()
-    shutil.rmtree(broker.volume)
+    broker.retire()
 
     for key in site.objects("part/"):
         content = site.bucket.request("GET", key)

@@ -44,7 +44,7 @@ class NoProxy:
 
     bucket: Table
     endpoint = ""
-    puts = ()
+    puts = relays = ()
 
 
 class Site(Deployment):
