@@ -12,9 +12,11 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::Settler;
-use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger};
-use crate::core::state::group_topic::lock_all;
-use waybill_store::Admit;
+use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger, LedgerChange};
+use crate::core::state::group_topic::{GroupTopic, lock_all};
+use crate::core::state::record::record_changes;
+use crate::rows::lease::CHANGE_BYTES_MAX;
+use waybill_store::{Admit, Batch};
 
 /// The interval between calls of [`Settler::watch_outage`].
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,6 +32,8 @@ const BLOCKED_MS: i64 = 2_000;
 const SAVE_INTERVAL_MS: i64 = 10_000;
 /// The saved time lags by this, because a crash may still swallow the latest deliveries.
 const RESPONSE_MS: i64 = 3_000;
+/// The largest batch of prolonged leases. Every object store accepts a put of this size.
+const BATCH_BYTES_MAX: usize = 10 << 20;
 
 /// The state between two calls of [`Settler::watch_outage`], in lease time.
 #[derive(Debug, Default)]
@@ -157,7 +161,7 @@ impl Settler {
         let now = self.state.now();
         // A full disk keeps its last space for acks.
         let has_space = self.state.store.admit(Admit::Append).is_ok();
-        let mut has_written = false;
+        let mut prolonged = Vec::new();
         for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
             if slot.closed {
                 continue;
@@ -165,14 +169,35 @@ impl Settler {
             let (events, mut changes) = (outage.events(&slot.ledger, now), Vec::new());
             slot.ledger.change_many(now, &events, &mut changes);
             if outage.is_over && has_space {
-                // No need to wait: without these rows, the next start prolongs the same leases.
-                has_written |= self.submit_if_any(group_topic, &changes).is_some();
+                prolonged.push((&**group_topic, changes));
             }
         }
-        if has_written {
-            // Otherwise a crash would add this outage a second time.
-            self.state.save_served_time(now - 1);
-        }
+        self.save_prolonged(&prolonged, now - 1);
         now
+    }
+
+    /// Saves prolonged leases in one batch with the end of their outage. Otherwise a crash between
+    /// the two would add the outage a second time.
+    ///
+    /// Leases that do not fit go first, so that a crash can make them longer, but never shorter.
+    fn save_prolonged(&self, prolonged: &[(&GroupTopic, Vec<LedgerChange>)], served_ms: i64) {
+        let bytes_max = self.state.payload_bytes_max().min(BATCH_BYTES_MAX) as u64;
+        let (mut batch, mut bytes) = (Batch::new(), 0);
+        for (group_topic, changes) in prolonged {
+            self.note_last_attempts(group_topic, changes);
+            for change in changes.chunks(1) {
+                if bytes + CHANGE_BYTES_MAX > bytes_max {
+                    drop(self.state.store.submit(std::mem::take(&mut batch)));
+                    bytes = 0;
+                }
+                record_changes(&mut batch, group_topic.group, group_topic.topic, change);
+                bytes += CHANGE_BYTES_MAX;
+            }
+        }
+        if !batch.is_empty() {
+            self.state.record_served_time(&mut batch, served_ms);
+            // No need to wait: without this batch, the next start prolongs the same leases.
+            drop(self.state.store.submit(batch));
+        }
     }
 }

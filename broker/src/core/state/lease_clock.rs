@@ -101,6 +101,13 @@ impl LeaseClock {
         self.stops_ms.fetch_max(self.elapsed().saturating_add(WOUND_MS), Ordering::Relaxed);
     }
 
+    /// Adds the result of [`Self::row`] to a batch.
+    fn record(&self, batch: &mut Batch, seen_ms: Option<i64>) {
+        if let Some(row) = self.row(seen_ms).and_then(|row| serde_json::to_vec(&row).ok()) {
+            batch.put(Keyspace::Meta, LEASE_CLOCK, &row);
+        }
+    }
+
     /// Returns a row to write if the stored one is out of date or `seen_ms` is given.
     fn row(&self, seen_ms: Option<i64>) -> Option<LeaseClockRow> {
         let row = LeaseClockRow {
@@ -152,6 +159,11 @@ impl State {
         self.write_lease_clock(Some(served_ms));
     }
 
+    /// Adds that record to a batch, which the caller must submit.
+    pub(in crate::core) fn record_served_time(&self, batch: &mut Batch, served_ms: i64) {
+        self.lease_clock.record(batch, Some(served_ms));
+    }
+
     /// Returns the latest lease time at which the log is known to have been served before this start.
     pub(crate) fn served_ms(&self) -> i64 {
         self.lease_clock.served_ms.min(self.now())
@@ -161,13 +173,10 @@ impl State {
         if self.store.admit(Admit::State).is_err() {
             return;
         }
-        let row = self.lease_clock.row(seen_ms).and_then(|row| serde_json::to_vec(&row).ok());
-        if let Some(row) = row {
-            let mut batch = Batch::new();
-            batch.put(Keyspace::Meta, LEASE_CLOCK, &row);
-            // No need to wait: a failed commit fails the whole store.
-            drop(self.store.submit(batch));
-        }
+        let mut batch = Batch::new();
+        self.lease_clock.record(&mut batch, seen_ms);
+        // No need to wait: a failed commit fails the whole store.
+        drop(self.store.submit(batch));
     }
 }
 

@@ -1,11 +1,13 @@
 //! With small segments, oversized changes are rejected or split before they take effect.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use crate::support::Rig;
 use crate::support::files::{copy, temp_dir};
+use crate::support::{Rig, START_MS, objects};
 use serde_json::Value;
 use waybill_broker::BrokerConfig;
+use waybill_ops::clock::ManualClock;
 use waybill_protocol::message::{BatchItem, encode_batch};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, SendMessageRequestHeader, SubscriptionGroupConfig};
@@ -200,6 +202,60 @@ async fn a_reset_in_steps_is_atomic_across_a_crash() {
         assert_eq!(leases(&crashed) as u64, whole.1, "{step}");
     }
     assert!(seen[0] >= 1 && seen[1] >= 11, "{seen:?}");
+}
+
+/// A start adds the outage to every lease. Wherever a crash cuts that, it is added only once.
+#[tokio::test]
+async fn a_crash_during_a_start_does_not_prolong_leases_twice() {
+    assert_eq!(overlong_leases_after_a_cut_start(6_032).await, [0; 5]);
+}
+
+#[tokio::test]
+async fn a_start_prolongs_more_leases_than_fit_in_a_segment() {
+    assert_eq!(overlong_leases_after_a_cut_start(24_000).await.last(), Some(&0));
+}
+
+/// Keeps zero to four quarters of what a start writes, and starts again. No lease may end early.
+async fn overlong_leases_after_a_cut_start(count: u64) -> [u64; 5] {
+    const HOUR: i64 = 3_600_000;
+    let (rig, mut leased) = (with_many_leases().await, 6_000);
+    while leased < count {
+        let group = format!("g{}", leased / 6_000);
+        if leased % 6_000 == 0 {
+            rig.group(&group).await;
+        }
+        leased += rig.pop(&group, "t", 32, HOUR).await.len() as u64;
+    }
+    rig.broker.close();
+    let before = rig.broker.core().state.store().stats().log_end;
+    let start_an_hour_later = |dir: &Path| {
+        let clock = Arc::new(ManualClock::new(START_MS));
+        clock.advance(HOUR);
+        let mut config = rig.broker.config().clone();
+        config.store_path_root_dir = dir.to_owned();
+        (objects::open(config, &clock, |_| {}), clock)
+    };
+    let started = temp_dir();
+    copy(rig.dir.path(), started.path());
+    let (broker, _) = start_an_hour_later(started.path());
+    broker.core().state.store().barrier().await.unwrap();
+    let after = broker.core().state.store().stats().log_end;
+    assert!(after - before > 6_000 * 20, "{before} {after}: the start stores the leases");
+    [0, 1, 2, 3, 4].map(|step| {
+        let dir = temp_dir();
+        copy(rig.dir.path(), dir.path());
+        copy(&started.path().join("log"), &dir.path().join("log"));
+        cut_log(dir.path(), before + (after - before) * step / 4);
+        let (crashed, clock) = start_an_hour_later(dir.path());
+        let leased = || -> u64 {
+            let groups = crashed.core().inspect.group_counts();
+            groups.iter().map(|(_, _, counts)| counts.in_flight).sum()
+        };
+        clock.advance(HOUR - 1_000);
+        assert_eq!(leased(), count, "{step}: each lease had an hour left");
+        clock.advance(2_000);
+        leased()
+    })
 }
 
 /// Cuts the log at `end`, like a crash that loses the last writes.
