@@ -110,13 +110,15 @@ impl LeaseClock {
 
     /// Returns a row to write if the stored one is out of date or `seen_ms` is given.
     fn row(&self, seen_ms: Option<i64>) -> Option<LeaseClockRow> {
+        let (mut written, now_ms) = (self.written.lock(), self.now());
+        // If the time went back into an outage, the next start would add that part to leases again.
+        let least_ms = written.as_ref().map_or(0, |row| row.seen_ms.min(now_ms));
         let row = LeaseClockRow {
             boot: self.clock.boot().to_owned(),
             anchor_ms: self.anchor_ms,
             ahead_ms: self.elapsed().saturating_sub(self.clock.wall_ms()),
-            seen_ms: seen_ms.unwrap_or_else(|| self.now()),
+            seen_ms: seen_ms.unwrap_or(now_ms).max(least_ms),
         };
-        let mut written = self.written.lock();
         let is_current = written.as_ref().is_some_and(|written| {
             (&written.boot, written.anchor_ms) == (&row.boot, row.anchor_ms)
                 && written.ahead_ms.abs_diff(row.ahead_ms) <= DRIFT_MS.unsigned_abs()

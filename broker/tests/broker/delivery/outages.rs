@@ -96,6 +96,21 @@ async fn a_duration_that_the_client_chose_keeps_the_time_that_it_had_left() {
 }
 
 #[tokio::test]
+async fn a_crash_loop_gives_a_lease_no_more_time_than_it_had_left() {
+    let mut rig = with_jobs(Rig::new(), &["renewed", "idle"]).await;
+    let running = [begin(&rig, MINUTE).await, begin(&rig, MINUTE).await];
+    for _ in 0..5 {
+        rig = restart(rig, false, MINUTE);
+        assert!(futures::poll!(Arc::clone(&rig.broker).run_housekeeping()).is_pending());
+    }
+    rig.reconnect().await;
+    rig.clock.advance(MINUTE - 1_000);
+    assert!(can_renew(&rig, &running[0]).await);
+    rig.clock.advance(2_000);
+    assert!(!can_renew(&rig, &running[1]).await, "the lease has grown");
+}
+
+#[tokio::test]
 async fn a_delivery_that_a_crash_may_have_swallowed_costs_no_attempt() {
     let rig = with_jobs(Rig::new(), &["received", "swallowed"]).await;
     rig.clock.advance(1_000);
