@@ -53,6 +53,8 @@ impl Disk for SmallDisk {
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
         if self.segments_left.fetch_sub(1, Ordering::SeqCst) == 0 {
             self.foreign.store(self.total, Ordering::SeqCst);
+            // A file system that must write zeros takes long to say so.
+            std::thread::sleep(Duration::from_millis(300));
         }
         self.require(size).and_then(|()| RealDisk.allocate(file, size))
     }

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::segment::Segment;
 use super::segments::Segments;
 use super::spares::Spares;
-use crate::disk::calls::Disk;
+use crate::disk::calls::{Disk, DiskUsage};
 use crate::options::Options;
 
 /// A segment and its file, open for writing.
@@ -72,6 +72,13 @@ impl Space {
     /// Returns true while the next segment cannot be reserved.
     pub(crate) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
+    }
+
+    /// Returns true while the next segment is being reserved on a disk that seems too full for it.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let is_short = |disk: DiskUsage| disk.total.saturating_sub(disk.used) < self.segment_bytes;
+        let is_reserving = matches!(*self.next.lock(), NextSegment::Wanted(_));
+        is_reserving && !self.is_full() && self.disk.usage(&self.dir).is_ok_and(is_short)
     }
 
     /// Returns true if the log has used a spare that is not replaced yet.

@@ -46,6 +46,8 @@ const BATCH_BYTES: u64 = 256 * 1024;
 const QUEUES: usize = 512;
 /// The interval between checks for a checkpoint having freed memory.
 const CHECKPOINT_WAIT: Duration = Duration::from_millis(10);
+/// The interval between checks for the next segment being reserved or refused.
+const SEGMENT_WAIT: Duration = Duration::from_millis(1);
 /// The number of queue entries read at a time.
 const ENTRIES: usize = 256;
 
@@ -247,6 +249,10 @@ impl Shared {
                     tokio::task::yield_now().await;
                 }
                 self.wait_for_checkpoints().await;
+                // If this segment turns out to be the last, running jobs need it in order to end.
+                while self.space.is_in_doubt() && self.commit_queue.rejection().is_none() {
+                    tokio::time::sleep(SEGMENT_WAIT).await;
+                }
             }
         }
         let queues = self.state.read().queues.next_offsets().map(|(queue, _)| queue).collect();
