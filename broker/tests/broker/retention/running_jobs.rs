@@ -50,15 +50,15 @@ async fn a_truncation_is_abandoned_when_the_disk_fills_and_jobs_still_end() {
         return;
     }
     let (site, jobs) = crowd_with_checkpoints(only_jobs(80, 95).await).await;
-    site.fill_after_segments(0).await;
-    let error = site.rig.broker.truncate_log().await.unwrap_err().to_string();
+    let error = site.fill_during(site.rig.broker.truncate_log()).await.unwrap_err().to_string();
     assert!(error.contains("the disk is full"), "{error}");
     assert!(site.store().reserved_space().spare > 0);
     report(&site.rig, &jobs[0], result(2)).await;
+    report(&site.rig, &jobs[1], result(20_000)).await;
     site.remove_foreign_files();
     site.accepts("plain", 5).await;
     let site = site.restart();
-    for job in &jobs[1..] {
+    for job in &jobs[2..] {
         report(&site.rig, job, result(2)).await;
     }
     assert_eq!(counts(&site.rig, "g").lag, 0);

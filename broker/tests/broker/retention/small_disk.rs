@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI64;
+use std::sync::mpsc;
 
+use parking_lot::Mutex;
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::message::{BatchItem, encode_batch};
 use waybill_store::{Health, QueueKey, RealDisk, Store};
@@ -26,6 +28,8 @@ struct SmallDisk {
     foreign: AtomicU64,
     /// Counts new segments down. At 0, another program takes all free space just before the next.
     segments_left: AtomicI64,
+    /// The next allocation waits until this channel's sender is dropped.
+    delay: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
 fn size_of(path: &Path) -> u64 {
@@ -53,9 +57,9 @@ impl Disk for SmallDisk {
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
         if self.segments_left.fetch_sub(1, Ordering::SeqCst) == 0 {
             self.foreign.store(self.total, Ordering::SeqCst);
-            // A file system that must write zeros takes long to say so.
-            std::thread::sleep(Duration::from_millis(300));
         }
+        let delay = self.delay.lock().take();
+        _ = delay.map(|delay| delay.recv());
         self.require(size).and_then(|()| RealDisk.allocate(file, size))
     }
 
@@ -97,6 +101,7 @@ impl Site {
             total,
             foreign,
             segments_left: i64::MAX.into(),
+            delay: Mutex::default(),
         });
         let mut config = crate::support::config(dir.path());
         small(&mut config);
@@ -146,6 +151,34 @@ impl Site {
     pub(super) async fn fill_after_segments(&self, count: i64) {
         self.until_quiet().await;
         self.disk.segments_left.store(count, Ordering::SeqCst);
+    }
+
+    /// Runs `writer`, and fills the disk as the log enters its next segment.
+    ///
+    /// A file system that must write zeros is slow to refuse a segment. This one refuses at the worst
+    /// time: once `writer` has used most of the last segment, or has paused.
+    pub(super) async fn fill_during<T>(&self, writer: impl Future<Output = T>) -> T {
+        self.until_quiet().await;
+        let (store, (delay, delayed)) = (self.store(), mpsc::channel());
+        *self.disk.delay.lock() = Some(delayed);
+        let last = store.segments().last().unwrap().end;
+        let passes = async |position: u64| {
+            while store.log_end() <= position {
+                tokio::task::yield_now().await;
+            }
+        };
+        let fill = async {
+            tokio::time::timeout(LIMIT, passes(last)).await.expect("the log grows");
+            self.crowd(0);
+            let most = passes(last + SMALL_SEGMENT * 5 / 8);
+            _ = tokio::time::timeout(Duration::from_millis(300), most).await;
+            drop(delay);
+            // This blocks, so that `writer` gets no further in the meantime.
+            while store.reserved_space().missing == 0 {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        };
+        tokio::join!(fill, writer).1
     }
 
     pub(super) fn remove_foreign_files(&self) {
