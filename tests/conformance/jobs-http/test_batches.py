@@ -79,6 +79,33 @@ def test_the_first_of_two_repeats_is_stored(cluster: Cluster, field: str) -> Non
     assert repeats(results) == [None, None, results[0]["messageId"], results[1]["messageId"]]
 
 
+@pytest.mark.parametrize("holder", ["stored", "in-batch"])
+def test_a_repeat_leaves_its_id_free(cluster: Cluster, holder: str) -> None:
+    """It is not stored, so the next message with that id is a new job."""
+    queue = JobQueue(cluster, f"free-id-{holder}")
+    first, *rest = [
+        {"body": "1", "once": True, "messageId": "a", "uniqueKey": "k"},
+        {"body": "2", "once": True, "messageId": "b", "uniqueKey": "k"},
+        {"body": "3", "once": True, "messageId": "b"},
+        {"body": "4", "once": True, "messageId": "b", "uniqueKey": "k"},
+    ]
+    batches = [[first], rest] if holder == "stored" else [[first, *rest]]
+    results = [result for batch in batches for result in queue.send_list(batch)]
+    assert repeats(results) == [None, "a", None, "b"]
+    assert sorted(queue.finish(2)) == ["1", "3"]
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_the_repeat_of_a_finished_job_leaves_its_key_free(cluster: Cluster, once: bool) -> None:
+    """The next job with that key is new, and takes it."""
+    queue = JobQueue(cluster, f"free-key-{once}")
+    jobs = [{"body": name, "once": once, "messageId": name, "uniqueKey": "k"} for name in "abca"]
+    queue.send_list(jobs[:1])
+    queue.finish(1)
+    assert repeats(queue.send_list(jobs)) == ["a", None, "b", "a"]
+    assert queue.finish(1) == ["b"]
+
+
 def test_an_overlong_id_fails_alone(cluster: Cluster) -> None:
     """Only the stored form shows that it is too long."""
     messages = [{"body": "a"}, {"body": "b", "messageId": "x" * 33_000}, {"body": "c"}]

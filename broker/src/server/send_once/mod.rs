@@ -171,7 +171,7 @@ pub(super) async fn send(
     let (core, is_once) = (broker.core(), by_id.is_some());
     core.append.check_messages(&send)?;
     let keyless = keys.iter().filter(|key| key.is_none()).count();
-    // The job of a known id may have ended, and left its key to another message of the batch.
+    // A known id decides, so no broker has to answer for its key.
     for (key, known) in keys.iter_mut().zip(by_id.iter().flat_map(|it| &it.receipts)) {
         key.take_if(|_| known.is_some());
     }
@@ -190,24 +190,22 @@ pub(super) async fn send(
         stop::check_keys(broker, &topic.config.topic_name, new.map(|(key, _)| *key))?;
     }
 
-    // A batch may repeat itself. `firsts` has the index of the first message with each id or key.
-    let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
+    // A batch may repeat itself. Only the messages that it stores take their ids and keys.
+    let (mut taken, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut repeats = Vec::new();
     for (at, message) in std::mem::take(&mut send.messages).into_iter().enumerate() {
         let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
-        let own = is_once.then(|| id_digest(id));
-        let first = match (own.and_then(|own| seen.get(&own).copied()), keys.get(at)) {
-            (Some(earlier), _) => earlier,
-            (None, Some(Some(key))) => *seen.entry(*key).or_insert(at),
-            (None, _) => at,
-        };
-        seen.extend(own.map(|own| (own, first)));
-        firsts.push(first);
-        if first == at && receipts.get(at) == Some(&None) {
+        let (own, key) = (is_once.then(|| id_digest(id)), keys.get(at).copied().flatten());
+        let holder = |digest: Option<Digest>| taken.get(&digest?).copied();
+        let known = receipts.get(at).is_some_and(Option::is_some).then_some(at);
+        let first = holder(own).or(known).or_else(|| holder(key));
+        firsts.push(first.unwrap_or(at));
+        if first.is_some() {
+            repeats.push(at);
+        } else {
+            taken.extend(own.into_iter().chain(key).map(|digest| (digest, at)));
             ids.push((at, id.to_owned()));
             send.messages.push(message);
-        } else {
-            repeats.push(at);
         }
     }
     let name = &topic.config.topic_name;
