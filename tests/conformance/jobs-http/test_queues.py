@@ -349,6 +349,8 @@ def test_commands_speak_of_jobs(cluster: Cluster) -> None:
     status = says(f"job status --queue shop --id p {client}")
     assert "tag        poll" in status and "snoozed" in status
     assert "job redrive" in says(f"job retry --queue shop --error KeyError {admin}")
+    _, advice = says(f"job redrive --queue shop --id none {admin}").split("try: waybill ")
+    assert "KeyError: 1" in says(f"{advice} {admin}")
     for line in (f"list {admin}", f"redrive --all {admin}", f"cancel --id p {admin}"):
         assert "job queue shp does not exist" in says(f"job {line} --queue shp")
     assert "queue list" in says(f"job status --queue shp --id p {client}")

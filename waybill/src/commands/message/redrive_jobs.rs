@@ -52,7 +52,9 @@ pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Resu
     }
     if selected.jobs < args.ids.len().max(usize::from(args.conditions.key.is_some())) as u64 {
         let reason = format!("a named job is not among the dead letters of {}", args.group);
-        return Err(Failure::failed(reason).hint("waybill job list --state failed"));
+        let list =
+            format!("waybill job list --topic {topic} --group {} --state failed", args.group);
+        return Err(Failure::failed(reason).hint(list));
     }
     Ok(())
 }
