@@ -21,6 +21,8 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
     /// The worker says what becomes of the delivery, with facts about the job.
     Report(&'a Statement<'a>),
+    /// The worker has a report that must wait for space, and keeps the job meanwhile.
+    Hold(DeliveryRef),
     /// The job is finished for the group. Its dead letter and its result need the message.
     Force { job: Job, message: Option<&'a Match>, end: ForcedEnd },
     /// Another broker has stored the message.

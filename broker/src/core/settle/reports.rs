@@ -22,7 +22,7 @@ const SHARED_PROPERTY_BYTES: usize = limits::PROPERTIES_BYTES_MAX - 2_048;
 const SMALL_RESULT_BYTES: usize = 1_024;
 
 impl Settler {
-    /// Durably applies reports in order, in one write if they fit. A rejected one changes nothing.
+    /// Durably applies reports in order, in one write if they fit. A rejected one stores nothing.
     ///
     /// # Errors
     /// The topic does not exist, or a write has failed.
@@ -72,7 +72,39 @@ impl Settler {
         for (result, effect) in results.iter_mut().flatten().zip(effects) {
             *result = effect;
         }
+        if results.iter().any(lacks_space) {
+            Box::pin(self.hold_rejected(&of, reports, &mut results)).await?;
+        }
         Ok(results)
+    }
+
+    /// Keeps a job with its worker while that repeats a report for which there is no space.
+    ///
+    /// If the job has gone already, the result says that instead. An outcome may still count late.
+    async fn hold_rejected(
+        &self,
+        of: &GroupTopic,
+        reports: &[(DeliveryRef, Report)],
+        results: &mut [Result<Effect, BrokerError>],
+    ) -> Result<(), BrokerError> {
+        // Without space for a lease either, this is an outage, in which no lease runs down.
+        if self.state.store.admit(Admit::State).is_err() {
+            return Ok(());
+        }
+        let rejected = reports.iter().zip(results).filter(|(_, result)| lacks_space(result));
+        let rejected: Vec<_> = rejected.collect();
+        let mut settlement = {
+            let Some(ledger) = of.open_ledger() else { return Ok(()) };
+            let holds = rejected.iter().map(|((delivery, _), _)| Outcome::Hold(*delivery));
+            self.apply(of, ledger, self.state.now(), holds)
+        };
+        self.complete(of, &mut settlement).await?;
+        for (((_, report), result), effect) in rejected.into_iter().zip(settlement.effects) {
+            if !matches!(effect, Effect::Changed { .. }) && !report.outcome.ends_delivery() {
+                *result = Ok(effect);
+            }
+        }
+        Ok(())
     }
 
     /// Acknowledges deliveries in a group with results, which need the ids and keys of their jobs.
@@ -213,6 +245,11 @@ impl Settler {
         let delay_ms = group.map_or(0, |group| RetrySchedule::of(&group.config).delay_ms(attempt));
         delay_ms.min(limits::INVISIBLE_MS_MAX)
     }
+}
+
+fn lacks_space(result: &Result<Effect, BrokerError>) -> bool {
+    use BrokerError::{Busy, DiskFull, SendsSuspended};
+    matches!(result, Err(DiskFull(_) | SendsSuspended(_) | Busy(_)))
 }
 
 /// Returns whether a report leads to a dead letter or a result.

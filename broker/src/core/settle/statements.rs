@@ -52,6 +52,21 @@ impl Edit<'_> {
         effect
     }
 
+    /// Renews the lease of a worker that has to repeat a report. A sidecar renews the other leases.
+    #[cold]
+    pub(super) fn hold(&mut self, delivery: DeliveryRef) -> Effect {
+        if self.is_put_off(delivery) {
+            return Effect::Expired;
+        }
+        let effect = self.go_on(delivery, &Report::default());
+        let lease = self.ledger.get(delivery.queue, delivery.offset).copied();
+        let (Effect::Changed { .. }, Some(lease)) = (effect, lease) else { return effect };
+        // A row for each retry would use up the space that is kept for acks.
+        let length_ms = self.chosen_length_ms(delivery, &lease);
+        let is_due = 2 * (lease.deadline_ms() - self.now_ms) < length_ms;
+        if lease.client_chose_duration && is_due { self.renew(delivery, &lease) } else { effect }
+    }
+
     /// Lets a reported success overtake later deliveries where no note lists the earlier ones.
     ///
     /// RocketMQ's ack cannot do that: its handle may be one that was nacked.
@@ -293,19 +308,22 @@ impl Edit<'_> {
 
     /// Renews a lease by the length that its worker has chosen, unless it lasts longer anyway.
     fn renew(&mut self, delivery: DeliveryRef, lease: &Lease) -> Effect {
-        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        let note = self.group_topic.notes.get(&self.settler.state.store, (queue, offset));
-        let left_ms = lease.deadline_ms() - self.now_ms;
-        let length_ms = match note.lease_length {
-            Some((pop, length_ms)) if pop == pop_time_ms => length_ms,
-            // A consumer that extends with RocketMQ's own request goes on doing so.
-            _ if lease.changed_by == ChangedBy::Extension => left_ms,
-            _ => lease.invisible_ms,
-        };
-        if lease.is_leased(self.now_ms) && length_ms <= left_ms {
+        let length_ms = self.chosen_length_ms(delivery, lease);
+        if lease.is_leased(self.now_ms) && length_ms <= lease.deadline_ms() - self.now_ms {
+            let pop_time_ms = delivery.pop_time_ms;
             return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms };
         }
         self.extend(delivery, length_ms)
+    }
+
+    fn chosen_length_ms(&self, delivery: DeliveryRef, lease: &Lease) -> i64 {
+        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
+        match self.group_topic.notes.get(&self.settler.state.store, (queue, offset)).lease_length {
+            Some((pop, length_ms)) if pop == pop_time_ms => length_ms,
+            // A consumer that extends with RocketMQ's own request goes on doing so.
+            _ if lease.changed_by == ChangedBy::Extension => lease.deadline_ms() - self.now_ms,
+            _ => lease.invisible_ms,
+        }
     }
 
     /// Stores the facts of a report that has taken effect.

@@ -6,7 +6,7 @@ mod marks;
 mod model;
 mod notes;
 mod reports;
-mod stalls;
+pub(crate) mod stalls;
 mod status;
 
 use waybill_broker::core::{DeliveryStep, Reset, ResetTo};

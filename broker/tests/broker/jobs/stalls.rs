@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{NAMED_BY_CLIENT, VouchBody, VouchRequest};
 use super::*;
 
 const PUSH: &str = "host@1@0";
-const POLLER: &str = "host@http";
+pub(crate) const POLLER: &str = "host@http";
 const PROGRAM: &str = "host@1@waybill-work";
 
 fn progress() -> Report {
@@ -23,7 +23,7 @@ async fn watched(ids: &[&str]) -> Rig {
     rig
 }
 
-async fn receive(rig: &Rig, client: &str, lease_ms: i64) -> Vec<Got> {
+pub(crate) async fn receive(rig: &Rig, client: &str, lease_ms: i64) -> Vec<Got> {
     let mut header = rig.pop_command("g", "t", 8, lease_ms);
     header.client_id = Some(client.to_owned()).filter(|id| !id.is_empty());
     let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);

@@ -5,6 +5,7 @@ use waybill_protocol::job::{JobOutcome, Report};
 use super::rows::{result, with_jobs};
 use super::small_disk::{SMALL_SEGMENT, Site};
 use super::*;
+use crate::jobs::stalls::{POLLER, receive};
 use crate::jobs::{checkpoint, codes, report, reports, try_report};
 use crate::support::{Got, LIMIT};
 
@@ -115,6 +116,37 @@ async fn jobs_end_on_a_full_disk_and_large_results_leave_space_for_small_ones() 
         }
     }
     assert!(refused > 0 && counts(rig, "g").lag == 0, "{refused}");
+}
+
+#[tokio::test]
+async fn a_worker_keeps_its_job_while_its_report_waits_for_space() {
+    if objects::is_on() {
+        return;
+    }
+    let site = with_jobs(Site::new(24, 100).await).await;
+    for _ in 0..4 {
+        site.send("t", 100, &[]).await;
+    }
+    let (rig, jobs) = (&site.rig, receive(&site.rig, POLLER, HOUR).await);
+    site.crowd(0);
+    site.burst("kept", usize::MAX, &[]).await;
+    // A lease of no length would end at once, and the next worker would lack the checkpoint.
+    let release = Report { outcome: JobOutcome::Extend { invisible_ms: 0 }, ..checkpoint("last") };
+    let waiting = [checkpoint("next"), result(150_000), release];
+    let mut writes = 0;
+    for _ in 0..30 {
+        rig.clock.advance(HOUR / 10);
+        let end = site.store().log_end();
+        let answer = rig.ok(reports(jobs.iter().zip(waiting.clone()))).await;
+        assert_eq!(codes(&answer), [response::SERVICE_NOT_AVAILABLE; 3]);
+        writes += usize::from(site.store().log_end() > end);
+    }
+    assert_eq!(writes, 5, "a lease is renewed once half of it has passed");
+    assert_eq!(counts(rig, "g").in_flight, 3, "the fourth worker is silent");
+    assert_eq!(try_report(rig, &jobs[3], checkpoint("late")).await.code, response::NO_MESSAGE);
+    site.remove_foreign_files();
+    site.accepts("plain", 1).await;
+    assert_eq!(codes(&rig.ok(reports(jobs.iter().zip(waiting))).await), [response::SUCCESS; 3]);
 }
 
 #[tokio::test]
