@@ -130,6 +130,9 @@ public class Agent {
         c.getAsJsonArray("topics").forEach(t -> topics.add(t.getAsString()));
         ProducerBuilder builder = provider.newProducerBuilder().setClientConfiguration(configuration(c))
             .setTopics(topics.toArray(new String[0]));
+        if (c.has("attempts")) {
+            builder.setMaxAttempts(c.get("attempts").getAsInt());
+        }
         if (c.has("checks")) {
             Queue<String> asked = new ConcurrentLinkedQueue<>();
             questions.put(text(c, "name"), asked);

@@ -32,7 +32,8 @@ class Workload:
         # Times are measured with the sidecar's default timeouts.
         self.endpoint = site.sidecar("sidecar", **(BRISK if site.timed else {})).endpoint
         self.client = site.client(kind, self.endpoint)
-        self.client.call("producer", name="p", topics=[NAME])
+        # Java's client ignores the sidecar's number of attempts, and a retry may store a duplicate.
+        self.client.call("producer", name="p", topics=[NAME], attempts=1)
         self.client.call("consumer", name="c", group=NAME, topic=NAME, filter="*", await_s=5)
         self.numbers = itertools.count()
         self.confirmed: set[int] = set()
