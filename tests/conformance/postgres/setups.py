@@ -137,8 +137,13 @@ def logins(site: Site) -> str:
     broker.settings |= {"objectStoreUrl": strict, "objectStoreCaPath": cluster.certificate}
     broker.start()
     site.sql(f"ALTER ROLE {postgres.USER} PASSWORD ' a new:one@'")
-    site.sql(f"SELECT pg_terminate_backend(pid) {BACKENDS}")
-    wait_for("the reason is logged", LIMIT_S, lambda: broker.has_logged("28P01"), every=0.5)
+
+    def is_rejected() -> bool:
+        # A login that began before the change can outlive the first termination.
+        site.sql(f"SELECT pg_terminate_backend(pid) {BACKENDS}")
+        return broker.has_logged("28P01")
+
+    wait_for("the reason is logged", LIMIT_S, is_rejected, every=0.5)
     (site.secret / "password").write_text(" a new:one@\n")
     site.admin.create_topic("resumed")
     expect(not broker.has_logged(cluster.password), "the log shows the password")
