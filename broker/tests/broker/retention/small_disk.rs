@@ -175,7 +175,7 @@ impl Site {
             drop(delay);
             // This blocks, so that `writer` gets no further in the meantime.
             while store.reserved_space().missing == 0 {
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::yield_now();
             }
         };
         tokio::join!(fill, writer).1
