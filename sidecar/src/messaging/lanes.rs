@@ -1,7 +1,8 @@
 //! Decides which messages of a list may be sent at the same time. Pure.
 //!
-//! The messages of a lane are sent in order, and the lanes of a round side by side. A repeat waits
-//! for the round after its original, which it could otherwise overtake and replace.
+//! The messages of a lane are sent in order, and the lanes of a round side by side. A message waits
+//! for all earlier ones with its id or key, which it could otherwise overtake and replace. Waiting
+//! for the first is not enough, because that one may fail or be a repeat itself.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -61,16 +62,16 @@ pub(super) fn is_one_lane(messages: &[NewMessage]) -> bool {
 /// Returns the lanes of each round. `by` is the topic's deduplication.
 pub(super) fn rounds(messages: Vec<NewMessage>, by: Option<DedupBy<'_>>) -> Vec<Vec<Lane>> {
     let mut rounds: Vec<Vec<Lane>> = Vec::new();
-    let (mut originals, mut reached, mut numbers) =
+    let (mut latest, mut reached, mut numbers) =
         (HashMap::<_, (usize, LaneKey)>::new(), HashMap::new(), HashMap::new());
     for (index, message) in messages.into_iter().enumerate() {
         let key = LaneKey::of(index, &message);
         let identities = [Some(message.message_id.clone()), deduplication_key(&message, by)];
-        let earlier = identities.iter().flatten().filter_map(|it| originals.get(it));
+        let earlier = identities.iter().flatten().filter_map(|it| latest.get(it));
         let after = earlier.map(|(round, lane)| round + usize::from(*lane != key));
         let round = after.chain(reached.get(&key).copied()).max().unwrap_or(0);
         for identity in identities.into_iter().flatten() {
-            originals.entry(identity).or_insert_with(|| (round, key.clone()));
+            latest.insert(identity, (round, key.clone()));
         }
         if round > 0 && message.order_key().is_some() {
             reached.insert(key.clone(), round);

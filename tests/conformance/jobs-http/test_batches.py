@@ -79,6 +79,16 @@ def test_the_first_of_two_repeats_is_stored(cluster: Cluster, field: str) -> Non
     assert repeats(results) == [None, None, results[0]["messageId"], results[1]["messageId"]]
 
 
+def test_the_first_of_two_repeats_is_stored_after_a_failed_one(cluster: Cluster) -> None:
+    """The last message could share a request with the failed one."""
+    queue = JobQueue(cluster, "after-failed")
+    entries = [("", 1), ("first", 2), ("second", 1)]
+    results = queue.send_list([{"body": b, "uniqueKey": "k", "priority": p} for b, p in entries])
+    assert codes(results) == ["MESSAGE_BODY_EMPTY", "OK", "OK"]
+    assert repeats(results[1:]) == [None, results[1]["messageId"]]
+    assert queue.finish(1) == ["first"]
+
+
 @pytest.mark.parametrize("holder", ["stored", "in-batch"])
 def test_a_repeat_leaves_its_id_free(cluster: Cluster, holder: str) -> None:
     """It is not stored, so the next message with that id is a new job."""
