@@ -174,7 +174,9 @@ impl Site {
             _ = tokio::time::timeout(Duration::from_millis(300), most).await;
             drop(delay);
             // This blocks, so that `writer` gets no further in the meantime.
+            let start = std::time::Instant::now();
             while store.reserved_space().missing == 0 {
+                assert!(start.elapsed() < LIMIT, "the reservation fails");
                 std::thread::yield_now();
             }
         };
