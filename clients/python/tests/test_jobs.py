@@ -268,7 +268,7 @@ def test_following_shows_the_newest_progress(site):
 @pytest.mark.parametrize(
     "setting", [None, "job_timeout", pytest.param("stall_timeout", marks=pytest.mark.soak)]
 )
-def test_a_thread_and_a_task_are_told_to_stop(site, setting):
+def test_a_thread_and_a_task_are_told_to_stop(site, caplog, setting):
     # An attempt that times out before it begins is retried.
     queue = site.queue(retry_delay=1, **{setting: 2} if setting else {})
     begun, reasons = [], {}
@@ -296,6 +296,8 @@ def test_a_thread_and_a_task_are_told_to_stop(site, setting):
         assert runs[0].cancel() and asyncio.run(runs[1].acancel())
     until("both stop", lambda: len(reasons) == 2)
     assert list(reasons.values()) == ["timeout" if setting else "cancelled"] * 2
+    if setting:
+        until("the worker warns", lambda: "has stopped: timeout" in caplog.text)
 
 
 def test_an_old_worker_leaves_a_new_function_to_others_for_a_while(site):

@@ -157,7 +157,9 @@ class Attempt:
     def _outcome_of(self, error: BaseException) -> Outcome | None:
         self.awaits_children = isinstance(error, _join.Waiting)
         if reason := self.job.stopping:
-            log.info("%s has stopped: %s", self, reason)
+            # A timeout fails the attempt, so it shows in a log with the default level.
+            say = log.warning if reason == "timeout" else log.info
+            say("%s has stopped: %s", self, reason)
             return None if reason == "shutdown" else ("nack", {})
         if isinstance(error, Fail | RetryAfter):
             log.warning("%s has failed: %r", self, error)
