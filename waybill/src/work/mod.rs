@@ -52,7 +52,7 @@ use self::worker::Worker;
 use crate::client::{Client, PushConsumer, WORK};
 use crate::commands::message::client::Endpoint;
 use crate::failure::{Failure, Protocol};
-use crate::output::Format;
+use crate::output::{Format, quote};
 use crate::{names, profile, quantity};
 
 /// Each topic has a long poll of its own.
@@ -255,7 +255,7 @@ async fn warn_without_results(client: &Client, group: &str) {
     }
     let route = client.query_route(&results::topic(group)).await;
     if route.is_err_and(|error| error.is(Code::TopicNotFound)) {
-        let remedy = format!("waybill group create {group} --update --results on");
+        let remedy = format!("waybill group create {} --update --results on", quote(group));
         tracing::warn!(remedy, "--result needs a group that keeps results");
     }
 }

@@ -23,6 +23,7 @@ use super::report::{REJECTED_LIMIT, is_lasting};
 use super::signals::{Signals, StopRequest};
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
+use crate::output::quote;
 
 /// The pause after a failed receive, and the first one after a job with [`Trouble`].
 const PAUSE: Duration = Duration::from_secs(1);
@@ -290,7 +291,8 @@ impl Worker {
     /// Pauses, since the work of a job would be lost. The group's owner has a while to act.
     fn wait_for_results(&mut self, now: Instant) {
         const PROBLEM: &str = "--result needs a group that keeps results";
-        let remedy = format!("waybill group update {} --results on", self.context.consumer.group());
+        let group = quote(self.context.consumer.group());
+        let remedy = format!("waybill group update {group} --results on");
         self.quota.refund_job();
         self.paused_until = now + PAUSE;
         if now - *self.lacks_results_since.get_or_insert(now) >= REJECTED_LIMIT {

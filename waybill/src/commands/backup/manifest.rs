@@ -15,6 +15,7 @@ use waybill_store::{PART_BYTES, SegmentContents, part_checksum};
 
 use super::repository::Repository;
 use crate::failure::Failure;
+use crate::output::quote;
 
 pub(super) const PARTS: &str = "parts/";
 /// Stands for the newest backup.
@@ -162,13 +163,13 @@ impl Manifest {
     pub(super) async fn read(repository: &Repository, name: &str) -> Result<Self, Failure> {
         let (location, file) = (&repository.location, file_of(name));
         let bytes = if is_name(name) { repository.read(&file).await? } else { None };
+        let list = || format!("waybill backup list --from {}", quote(location));
         let bytes = bytes.ok_or_else(|| {
-            Failure::failed(format!("{location} has no finished backup {name}"))
-                .hint(format!("waybill backup list --from {location}"))
+            Failure::failed(format!("{location} has no finished backup {name}")).hint(list())
         })?;
         let manifest = Self::decode(&bytes).map_err(|problem| {
             Failure::failed(format!("{location}/{file} {problem}"))
-                .hint(format!("another backup from waybill backup list --from {location}"))
+                .hint(format!("another backup from {}", list()))
         })?;
         Ok(Self { name: name.to_owned(), ..manifest })
     }

@@ -10,7 +10,7 @@ use crate::broker::{self, Address, Broker};
 use crate::commands::consent::{Consent, partly};
 use crate::commands::topic;
 use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 use crate::{names, timestamp};
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +96,7 @@ pub(super) async fn run(args: ResetArgs, format: Format) -> Result<(), Failure> 
     let (group, topic, count) = (&args.group, &args.topic, parts.len());
     if count == 0 {
         return Err(Failure::failed(format!("no broker has both group {group} and topic {topic}"))
-            .hint(format!("waybill group create {group}")));
+            .hint(format!("waybill group create {}", quote(group))));
     }
     let summary = format!(
         "{} skipped, {} delivered again, {} ended",

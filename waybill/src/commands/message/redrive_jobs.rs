@@ -12,7 +12,7 @@ use super::selection::{Tally, change_all};
 use crate::broker::Broker;
 use crate::commands::job::state_parser;
 use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 
 #[derive(Debug, clap::Args)]
 #[group(requires = "topic", conflicts_with_all = ["all", "max"])]
@@ -52,8 +52,8 @@ pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Resu
     }
     if selected.jobs < args.ids.len().max(usize::from(args.conditions.key.is_some())) as u64 {
         let reason = format!("a named job is not among the dead letters of {}", args.group);
-        let list =
-            format!("waybill job list --topic {topic} --group {} --state failed", args.group);
+        let (topic, group) = (quote(topic), quote(&args.group));
+        let list = format!("waybill job list --topic {topic} --group {group} --state failed");
         return Err(Failure::failed(reason).hint(list));
     }
     Ok(())

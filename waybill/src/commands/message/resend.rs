@@ -9,7 +9,7 @@ use crate::broker::{Address, Broker};
 use crate::client::MessageIds;
 use crate::failure::Failure;
 use crate::names;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 
 /// The reserved properties that belong to a message's content. The others describe one send.
 const KEPT: [&str; 5] = [
@@ -74,7 +74,8 @@ impl ResendArgs {
             let problem = format!(
                 "the copy was not stored: it is a repeat within the deduplication window of {topic}"
             );
-            return Err(Failure::failed(problem).hint(format!("waybill topic describe {topic}")));
+            let describe = format!("waybill topic describe {}", quote(topic));
+            return Err(Failure::failed(problem).hint(describe));
         }
         Ok(id)
     }

@@ -14,7 +14,7 @@ use super::progress_bar::ProgressBar;
 use crate::client::{CallError, Client, SeenJob};
 use crate::failure::{Failure, FailureKind};
 use crate::monitor::remedy_text;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 use crate::{names, quantity, timestamp};
 
 const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
@@ -208,6 +208,7 @@ impl JobQuery<'_> {
                 if let Some(error) = &status.error {
                     message += &format!("; its last error: {error}");
                 }
+                let (topic, group, id) = (quote(topic), quote(group), quote(id));
                 return Err(Failure::new(FailureKind::JobUnfinished, message).hint(format!(
                     "waybill message status --topic {topic} --group {group} --id {id} --wait"
                 )));
@@ -276,7 +277,8 @@ fn unproven(job: &JobRecord, group: &str) -> Option<String> {
     (job.status.state == JobState::Finished && job.cause.is_none()).then(|| {
         format!(
             "the job was acknowledged or skipped, so this proves no success; a result needs \
-             waybill group update {group} --results on"
+             waybill group update {} --results on",
+            quote(group)
         )
     })
 }

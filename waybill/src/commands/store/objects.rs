@@ -15,7 +15,7 @@ use super::version::LogVersion;
 use super::volume;
 use crate::commands::backup::progress::ProgressPrinter;
 use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 
 /// A broker's log, and the directory that may have its cache.
 pub(super) struct Log<'a> {
@@ -27,10 +27,10 @@ pub(super) struct Log<'a> {
 impl Log<'_> {
     pub(super) async fn check(&self, format: Format) -> Result<(), Failure> {
         let report = report(&self.inspect(format).await?);
-        let name = self.name.map(|name| format!(" --name {name}")).unwrap_or_default();
-        let cache = self.cache.map(|cache| format!(" {cache}")).unwrap_or_default();
-        let command =
-            format!("waybill store repair --config {}{name}{cache}", self.config.display());
+        let name = self.name.map(|name| format!(" --name {}", quote(name))).unwrap_or_default();
+        let cache = self.cache.map(|cache| format!(" {}", quote(cache))).unwrap_or_default();
+        let config = quote(&self.config.to_string_lossy());
+        let command = format!("waybill store repair --config {config}{name}{cache}");
         report.finish_check_with(&command, format)
     }
 

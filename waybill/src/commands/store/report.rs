@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::RepairOptions;
 use crate::commands::backup::progress::size;
 use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::output::{self, Format, quote};
 
 /// What a check has found.
 #[derive(Debug, Serialize)]
@@ -62,7 +62,8 @@ impl Report {
     /// Prints the result of `waybill store check`, and fails if there is damage.
     pub(super) fn finish_check(&self, format: Format) -> Result<(), Failure> {
         let consent = if self.losses.is_empty() { "" } else { ", or a backup" };
-        self.finish_check_with(&format!("waybill store repair {}{consent}", self.target), format)
+        let target = quote(&self.target);
+        self.finish_check_with(&format!("waybill store repair {target}{consent}"), format)
     }
 
     /// Like [`Report::finish_check`], for a target that has another remedy.

@@ -17,7 +17,7 @@ use super::RepairOptions;
 use super::report::{Loss, Problem, Repair, Report};
 use crate::commands::backup::progress::ProgressPrinter;
 use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::output::{self, Format, counted, quote};
 use crate::timestamp;
 
 pub(super) fn check(dir: &Path, format: Format) -> Result<(), Failure> {
@@ -209,10 +209,12 @@ fn skipped_loss(topics: &Topics, backlog: &SkippedBacklog) -> Loss {
     let (topic, first, last) = (topics.name(queue.topic), offsets.start, offsets.end - 1);
     let description = format!(
         "{}: the backlog of group {group}, up to {} at offsets {first} to {last}. They are intact, \
-         but may count as done; waybill group reset --group {group} --topic {topic} --queue {} \
+         but may count as done; waybill group reset --group {} --topic {} --queue {} \
          --to earliest delivers them, and finished ones again",
         topics.queue(*queue),
         counted(*messages_max, "message", "messages"),
+        quote(group),
+        quote(&topic),
         queue.queue
     );
     Loss {

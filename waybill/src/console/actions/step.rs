@@ -14,6 +14,7 @@ use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::failure::Failure;
 use crate::monitor::counted;
+use crate::output::quote;
 
 #[derive(Debug, Parser)]
 pub(super) enum Operation {
@@ -91,18 +92,6 @@ impl CommandLine {
     }
 }
 
-/// Quotes a word for a shell. Clients choose their ids, and users paste these commands.
-fn quote(argument: &str) -> String {
-    if argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_%@:./=".contains(c)) {
-        argument.to_owned()
-    } else if argument.contains(char::is_control) {
-        // A terminal would act on pasted control characters even within quotes.
-        format!("$'{}'", argument.as_bytes().escape_ascii())
-    } else {
-        format!("'{}'", argument.replace('\'', r"'\''"))
-    }
-}
-
 pub(super) struct Step {
     pub(super) broker: Arc<Broker>,
     /// The command as a user would type it.
@@ -164,24 +153,6 @@ impl Step {
                 Ok("1 message recalled".to_owned())
             }
             _other => Err(Failure::usage("the console cannot run this command")),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shell_reads_quoted_words_unchanged() {
-        for argument in ["pod@1", "a|b", "it's $(echo x) `echo y`", "line\n'\u{3}é\\"] {
-            assert!(!quote(argument).contains(char::is_control));
-            let script = format!("printf %s {}", quote(argument));
-            let printed = std::process::Command::new("bash")
-                .args(["-c", &script])
-                .output()
-                .expect("bash runs");
-            assert_eq!(printed.stdout, argument.as_bytes());
         }
     }
 }

@@ -47,6 +47,16 @@ fn store(verb: &str, dir: &Path, more: &[&str]) -> CommandResult {
 }
 
 #[test]
+fn the_advice_of_a_check_quotes_a_path_with_spaces() {
+    let dir = Dir::new();
+    assert_eq!(with_orders(&dir).stop(), Some(0));
+    damage(&dir, "order two");
+    let moved = dir.path().join("my data");
+    fs::rename(dir.path().join("data"), &moved).unwrap();
+    store("check", &moved, &[]).fails(1, &[&format!("waybill store repair '{}'", moved.display())]);
+}
+
+#[test]
 fn a_repair_names_the_lost_message_and_needs_consent() {
     let dir = Dir::new();
     let (waybill, data) = (with_orders(&dir), dir.path().join("data"));
