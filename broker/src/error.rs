@@ -2,6 +2,7 @@
 
 use waybill_ops::config::Invalid;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::shell::quote;
 use waybill_protocol::internal::turns::GAVE_WAY;
 use waybill_protocol::internal::unfinished::TOPIC_FULL;
 use waybill_protocol::names::RETRY_PREFIX;
@@ -15,6 +16,7 @@ fn missing_topic(name: &str) -> String {
     let remedy = match name.starts_with(RETRY_PREFIX) {
         true => "check the name of its consumer group (waybill group list)".to_owned(),
         false => {
+            let name = quote(name);
             format!("create it first (waybill topic create {name}) or set autoCreateTopicEnable")
         }
     };
@@ -29,8 +31,9 @@ pub enum BrokerError {
     TopicNotFound(String),
     /// The consumer group does not exist here.
     #[error(
-        "subscription group[{0}] not exist, create it first (waybill group create {0}) or set \
-         autoCreateSubscriptionGroup"
+        "subscription group[{0}] not exist, create it first (waybill group create {quoted}) or \
+         set autoCreateSubscriptionGroup",
+        quoted = quote(.0)
     )]
     GroupNotFound(String),
     /// The broker, topic or group forbids the operation.
@@ -207,6 +210,19 @@ impl From<StoreError> for BrokerError {
             | StoreError::Closed
             | StoreError::Io { .. }
             | StoreError::Index(_) => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_suggested_command_quotes_a_name() {
+        for missing in [BrokerError::TopicNotFound, BrokerError::GroupNotFound] {
+            let text = missing("a|b".to_owned()).to_string();
+            assert!(text.contains("[a|b] not exist") && text.contains("create 'a|b')"), "{text}");
         }
     }
 }

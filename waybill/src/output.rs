@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use serde::Serialize;
 use waybill_ops::text::{printable, printable_json, printable_lines};
+pub(crate) use waybill_protocol::internal::shell::quote;
 
 use crate::failure::Failure;
 pub(crate) use crate::failure::Format;
@@ -83,18 +84,6 @@ pub(crate) fn counted(count: impl Into<i128>, one: &str, more: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { more })
 }
 
-/// Quotes a word for a shell. Clients choose their ids, and users paste these commands.
-pub(crate) fn quote(argument: &str) -> String {
-    if argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_%@:./=".contains(c)) {
-        argument.to_owned()
-    } else if argument.contains(char::is_control) {
-        // A terminal would act on pasted control characters even within quotes.
-        format!("$'{}'", argument.as_bytes().escape_ascii())
-    } else {
-        format!("'{}'", argument.replace('\'', r"'\''"))
-    }
-}
-
 /// Formats a heading and rows in aligned columns.
 pub(crate) fn table<const N: usize>(
     heading: [&str; N],
@@ -124,19 +113,6 @@ mod tests {
     fn singular_and_plural_differ() {
         let all = [0_u64, 1, 2].map(|count| counted(count, "retry", "retries"));
         assert_eq!(all, ["0 retries", "1 retry", "2 retries"]);
-    }
-
-    #[test]
-    fn a_shell_reads_quoted_words_unchanged() {
-        for argument in ["pod@1", "a|b", "it's $(echo x) `echo y`", "line\n'\u{3}é\\"] {
-            assert!(!quote(argument).contains(char::is_control));
-            let script = format!("printf %s {}", quote(argument));
-            let printed = std::process::Command::new("bash")
-                .args(["-c", &script])
-                .output()
-                .expect("bash runs");
-            assert_eq!(printed.stdout, argument.as_bytes());
-        }
     }
 
     #[test]

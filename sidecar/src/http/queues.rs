@@ -4,6 +4,7 @@ use hyper::StatusCode;
 use hyper::header::HeaderName;
 use serde_json::{Map, Value};
 use waybill_protocol::internal::job_queue::{Difference, FIELDS, Settings, check_name};
+use waybill_protocol::internal::shell::quote;
 
 use super::audit;
 use super::body::parse;
@@ -93,7 +94,7 @@ fn settings(body: &[u8]) -> Result<Settings, Failure> {
 fn failure(error: QueueError, name: &str, settings: &Settings) -> Failure {
     match error {
         QueueError::NotFound => {
-            let mut command = format!("waybill queue create {name}");
+            let mut command = format!("waybill queue create {}", quote(name));
             for (field, value) in settings.rows() {
                 match value.as_bool() {
                     Some(false) => {}

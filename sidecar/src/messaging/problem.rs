@@ -1,5 +1,6 @@
 //! Every failure of a call. Its text reaches the client unchanged; each adapter chooses a code.
 
+use waybill_protocol::internal::shell::quote;
 use waybill_protocol::job::ReportError;
 use waybill_protocol::{lite::InvalidName, message::MAX_PROPERTIES, names::NameError};
 
@@ -177,7 +178,8 @@ pub enum Problem {
     OnlyLiteConsumers(String),
     #[error(
         "group {group} does not read the lite topics of {topic}; create one with `waybill group \
-         create --lite-parent {topic}`"
+         create --lite-parent {quoted}`",
+        quoted = quote(.topic)
     )]
     OtherParent { group: String, topic: String },
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use waybill_ops::config::{self, Invalid, Validate};
+use waybill_protocol::internal::shell::quote_path;
 
 use super::settings::{Settings, parse_cluster, variable};
 use crate::address;
@@ -97,9 +98,9 @@ pub(crate) fn load() -> Result<Contexts, Failure> {
         config::read(&path).map_err(|error| Failure::config(error.to_string()))?;
     let has_secrets = contexts.contexts.values().any(|context| context.secret_key.is_some());
     if has_secrets && metadata.permissions().mode() & 0o077 != 0 {
-        let path = path.display();
+        let (path, quoted) = (path.display(), quote_path(&path));
         return Err(Failure::config(format!("{path} has secret keys, but is open to other users"))
-            .hint(format!("chmod 600 {path}")));
+            .hint(format!("chmod 600 {quoted}")));
     }
     Ok(contexts)
 }

@@ -1,5 +1,6 @@
 //! What workers say about their deliveries: checks it, reads what it needs, and applies it.
 
+use waybill_protocol::internal::shell::quote;
 use waybill_protocol::job::{CHECKPOINT, CHECKPOINT_BYTES_MAX, JobOutcome, Report, ReportError};
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::remoting::RetrySchedule;
@@ -164,7 +165,8 @@ impl Settler {
         if report.result.is_some() && !of.notes.keeps_results() {
             let group = &of.group_name;
             return Err(invalid(format!(
-                "group {group} keeps no results; run waybill group update {group} --results on"
+                "group {group} keeps no results; run waybill group update {} --results on",
+                quote(group)
             )));
         }
         // The reserve of a full disk is for the ends of jobs, which let retention free space.

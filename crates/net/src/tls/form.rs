@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use waybill_ops::text;
+use waybill_protocol::internal::shell::quote_path;
 
 /// Strips byte order marks, foreign line endings and indentation from a PEM text.
 pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
@@ -20,7 +21,7 @@ pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
 
 /// Describes an unusable key file and its remedy. Returns `None` for an unknown format.
 pub(super) fn describe_key(path: &Path, bytes: &[u8]) -> Option<String> {
-    let (file, output) = (shell_quote(path, ""), shell_quote(path, ".pem"));
+    let (file, output) = file_and_output(path);
     let pem = tidy(bytes);
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
@@ -57,7 +58,7 @@ pub(super) fn describe_key(path: &Path, bytes: &[u8]) -> Option<String> {
 
 /// Describes an unusable certificate file and its remedy. Returns `None` for an unknown format.
 pub(super) fn describe_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
-    let (file, output) = (shell_quote(path, ""), shell_quote(path, ".pem"));
+    let (file, output) = file_and_output(path);
     let pem = tidy(bytes);
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
@@ -140,13 +141,8 @@ fn contains(text: &[u8], data: &str) -> bool {
     text.windows(data.len()).any(|window| window == data.as_bytes())
 }
 
-/// Appends `ending` to the path and quotes the result for a shell.
-fn shell_quote(path: &Path, ending: &str) -> String {
-    let argument = format!("{}{ending}", path.display());
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%,=".contains(c);
-    if argument.chars().all(plain) {
-        argument
-    } else {
-        format!("'{}'", argument.replace('\'', "'\\''"))
-    }
+/// Returns the input and the output of a conversion, quoted for a shell.
+fn file_and_output(path: &Path) -> (String, String) {
+    let output = format!("{}.pem", path.display());
+    (quote_path(path), quote_path(Path::new(&output)))
 }

@@ -5,6 +5,7 @@ pub mod jobs;
 pub mod members;
 pub mod pools;
 pub mod sessions;
+pub mod shell;
 pub mod transient;
 pub mod turns;
 pub mod unfinished;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use waybill_protocol::internal::shell::quote_path;
+
 use crate::disk::lock::DirLock;
 use crate::disk::modes::{self, LOG_DIR};
 use crate::error::{StoreError, io_error};
@@ -47,8 +49,8 @@ pub(crate) fn reject_unfinished_repair(dir: &Path) -> Result<(), StoreError> {
     if !dir.join(REPAIRED).exists() {
         return Ok(());
     }
-    let dir = dir.display();
-    let reason = format!("the repair of {dir} has not finished; run waybill store repair {dir}");
+    let (dir, quoted) = (dir.display(), quote_path(dir));
+    let reason = format!("the repair of {dir} has not finished; run waybill store repair {quoted}");
     Err(StoreError::Unusable(reason.into()))
 }
 

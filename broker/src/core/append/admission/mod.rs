@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use waybill_protocol::internal::job_queue::is_queue_topic;
+use waybill_protocol::internal::shell::quote;
 use waybill_protocol::internal::unfinished::{DEPTH, MAX_BYTES, MAX_JOBS};
 use waybill_protocol::message::properties;
 
@@ -210,7 +211,8 @@ fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits) -> BrokerError 
         format!(
             "{kind} {name} has reached its bound of {bound} unfinished {unit} on this broker; let \
              its workers catch up, cancel jobs, or raise the bound with waybill {kind} update \
-             {name} --{option}"
+             {} --{option}",
+            quote(name)
         )
     };
     BrokerError::TopicFull(match refusal {

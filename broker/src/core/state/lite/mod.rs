@@ -17,6 +17,7 @@ pub(crate) mod group_state;
 pub(in crate::core) mod heads;
 pub(in crate::core) mod readers;
 
+use waybill_protocol::internal::shell::quote;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::topic::MessageType;
 
@@ -58,7 +59,8 @@ pub(in crate::core) fn check_bound(
     }
     Err(BrokerError::InvalidParameter(format!(
         "group {group_name} does not read the lite topics of {name}; create one that does \
-         (waybill group create GROUP --lite-parent {name})"
+         (waybill group create GROUP --lite-parent {})",
+        quote(name)
     )))
 }
 

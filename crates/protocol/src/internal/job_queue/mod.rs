@@ -9,6 +9,7 @@ use crate::deduplication::{self, DedupBy};
 use crate::group_settings::{
     Attributes, FAIRNESS_KEY, KEEP_FAILED, ON_EXPIRY, RESULTS, SLOTS, TOPICS,
 };
+use crate::internal::shell::quote;
 use crate::job::results;
 use crate::names::{MAX_TOPIC, NAMESPACE_SEPARATOR, validate_group, validate_topic};
 use crate::remoting::codes::own;
@@ -198,7 +199,8 @@ impl Parts {
         };
         Err(format!(
             "{name} is a plain {kind} on the broker {broker}, not a job queue; choose another \
-             name, or remove the {kind} there with `waybill {kind} delete {name}`"
+             name, or remove the {kind} there with `waybill {kind} delete {}`",
+            quote(name)
         ))
     }
 

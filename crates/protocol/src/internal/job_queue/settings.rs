@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{DAY_MS, keep_failed_ms};
 use crate::group_settings::{self as rows, Setting};
+use crate::internal::shell::quote;
 use crate::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use crate::remoting::{
     ExponentialRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType, Rate, RetrySchedule,
@@ -377,6 +378,7 @@ impl Difference {
     pub fn command(name: &str, all: &[Self]) -> Option<String> {
         let option = |it: &Self| format!("--{} {}", it.field.option, it.field.typed(&it.requested));
         let options: Vec<_> = all.iter().filter(|it| !it.is_fixed()).map(option).collect();
+        let name = quote(name);
         (!options.is_empty()).then(|| format!("waybill queue update {name} {}", options.join(" ")))
     }
 

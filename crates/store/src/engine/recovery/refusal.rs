@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use waybill_protocol::internal::shell::quote_path;
+
 use crate::error::StoreError;
 use crate::log::confirmed::Confirmed;
 use crate::log::scan::{self, BAD_CHECKSUM, End, NOTHING_WRITTEN};
@@ -84,7 +86,7 @@ pub(crate) fn missing_before(next: &Path, base: u64, from: u64) -> StoreError {
 /// Adds the remedy to an error that reports damage to the store in `dir`.
 pub(crate) fn with_advice(error: StoreError, dir: &Path) -> StoreError {
     let StoreError::Corrupt { file, position, reason } = error else { return error };
-    let dir = dir.display();
+    let dir = quote_path(dir);
     let reason = format!(
         "{reason}. Nothing was changed. \"waybill store check {dir}\" lists the affected \
          messages, and \"waybill store repair {dir}\" saves the rest"
