@@ -51,7 +51,10 @@ describe("sending", { concurrency: 4 }, () => {
       assert.rejects(echo.send({ n: 3 }, { delay: 5 } as object), /no option delay/),
       assert.rejects(echo.send({ n: 3 }, { id: "" }), /id must have/),
       echo.send({ n: "half a pair: \ud83d" }),
-      assert.rejects(echo.send({ n: "x".repeat(4 << 20) }), { code: "MESSAGE_BODY_TOO_LARGE" }),
+      assert.rejects(echo.send({ n: "x".repeat(4 << 20) }), {
+        code: "MESSAGE_BODY_TOO_LARGE",
+        message: /4194304 bytes; .*maxMessageSize/,
+      }),
     ]);
     assert.equal(await queue.drain(), 2);
   });

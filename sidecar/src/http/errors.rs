@@ -126,6 +126,11 @@ impl From<Problem> for Failure {
         let advice = match problem {
             Problem::Backend(BackendError::Timeout) => "; the call may still have taken effect",
             Problem::Backend(BackendError::NotSupported) => "; it needs a newer Waybill broker",
+            Problem::BodyTooLarge(_) => {
+                " bytes; store large data elsewhere and send a reference to it, or raise \
+                 maxMessageSize on the sidecar and the broker"
+            }
+            Problem::MessagesTooLarge(_) => " bytes; send fewer messages in each call",
             Problem::TypeConflict { .. } => {
                 "; a delay, a message group, a priority and a lite topic each need their type of \
                  topic: see `waybill topic create --help`; a job queue takes message groups if \
