@@ -24,7 +24,7 @@ export type Json<T> = 0 extends 1 & T
 /** JSON has `{}` for each of these. */
 const OPAQUE = [Map, Set, Promise, ArrayBuffer, DataView, Error, RegExp];
 
-/** Returns JSON text, or throws where `JSON.stringify` would silently lose data. */
+/** Returns JSON text, or throws where `JSON.stringify` would lose data or not name the field. */
 export function encode(value: unknown): string | undefined {
   return JSON.stringify(value, rejectLossy);
 }
@@ -32,6 +32,7 @@ export function encode(value: unknown): string | undefined {
 function rejectLossy(key: string, value: unknown): unknown {
   let kind;
   if (typeof value === "number" && !Number.isFinite(value)) kind = value;
+  else if (typeof value === "bigint") kind = "a BigInt";
   else if (typeof value === "function" || typeof value === "symbol") kind = `a ${typeof value}`;
   else if (isObject(value) && OPAQUE.some((type) => value instanceof type)) {
     kind = `of the class ${value.constructor.name}`;
