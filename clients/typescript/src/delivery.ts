@@ -17,6 +17,8 @@ const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
 const PARENT_CHECK_MS = 5000;
 const PROGRESS_INTERVAL_MS = 250;
+/** The error of an attempt that has timed out names the setting. No field of a status says so. */
+const TIMED_OUT = /--(job|stall)-timeout$/;
 
 /** What the code has defined for a queue. */
 export interface Definitions {
@@ -176,7 +178,7 @@ export class Delivery extends Job {
 
   /** A rejected checkpoint can overtake the session's event, which has the reason. */
   async #stopAsLost(): Promise<void> {
-    if (!this.#stopped) this.stop((await isCancelled(this.#queue, this.id)) ? "cancelled" : "lost");
+    if (!this.#stopped) this.stop(await whyLeaseEnded(this.#queue, this));
   }
 
   async #sendProgress(): Promise<void> {
@@ -244,6 +246,15 @@ export class Delivery extends Job {
     const error = `${problem}; deploy one, and redrive the job`;
     return ["nack", { retry: false, error, checkpoint: writeCheckpoint(this.#stored) }];
   }
+}
+
+/** Asks once, and takes a job that it cannot read for lost. */
+async function whyLeaseEnded(queue: RemoteQueue, { id, attempt }: Job): Promise<Stopped["reason"]> {
+  // `queue.statuses` leaves out the history.
+  const job = (await queue.read({ ids: [id] }).catch(() => undefined))?.jobs[0];
+  if (job?.state === "cancelled") return "cancelled";
+  const own = job?.history?.filter((it) => it.attempt === attempt).at(-1);
+  return TIMED_OUT.test(own?.error ?? "") ? "timeout" : "lost";
 }
 
 /** Asks once, and takes a job that it cannot read for not cancelled. */

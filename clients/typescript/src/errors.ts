@@ -73,12 +73,19 @@ export class Snooze extends Error {
   }
 }
 
+const STOP_CAUSES = {
+  cancelled: "it was cancelled",
+  timeout: "it has reached its queue's job timeout or stall timeout",
+  lost: "this worker has lost its lease",
+  shutdown: "its worker is shutting down",
+};
+
 /** The reason of `job.signal`. Let it pass, after any cleanup. */
 export class Stopped extends Error {
   override name = "Stopped";
 
   constructor(readonly reason: "cancelled" | "timeout" | "lost" | "shutdown") {
-    super(`the job must stop: ${reason}`);
+    super(`the job must stop: ${STOP_CAUSES[reason]}`);
   }
 }
 

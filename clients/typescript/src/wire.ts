@@ -84,6 +84,7 @@ export interface Job {
   checkpoint?: string;
   result?: string;
   resultBase64?: string;
+  history?: { attempt: number; error?: string }[];
   detailsHidden?: boolean;
   message?: { body: string };
 }

@@ -102,7 +102,7 @@ describe("a worker", { concurrency: 4 }, () => {
       [{ body: "{" }, /send a JSON object/],
       [{ bodyBase64: "/w==" }, /send a JSON object/],
       [{ body: { n: "1" } }, /invalid arguments of pick: n: /],
-      [{ body: { n: 0 } }, /result cannot be stored.*BigInt/],
+      [{ body: { n: 0 } }, /result cannot be stored.*the value is a BigInt/],
       [{ body: { n: 1 } }, /result cannot be stored.*Map/],
       [{ body: { n: 2 } }, /result cannot be stored.*limit/],
     ] as const) {
@@ -224,6 +224,28 @@ describe("a worker", { concurrency: 4 }, () => {
       await failureOf(await hang.send());
       await until(() => reason);
       assert.equal(reason, "timeout");
+    });
+
+    it(`names the timeout when a save after ${setting} overtakes the stop event`, async (t) => {
+      const scene = await Scene.open(t, server, { [setting]: 1000, retries: 0 });
+      // The proxy drops the session's stop events.
+      scene.loses = ({ response }) => {
+        const write = response.write.bind(response);
+        response.write = (part: Buffer) => /^event: ?stop/m.test(String(part)) || write(part);
+        return false;
+      };
+      let reason: string | undefined;
+      const late = scene.queue.job("late", async (_, job): Promise<void> => {
+        await failureOf(late.get(job.id));
+        await job.save(1).catch(() => undefined);
+        reason = await stopOf(job);
+        job.signal.throwIfAborted();
+      });
+      scene.work();
+      await late.send();
+      await until(() => scene.warnings.join().includes("has failed"));
+      assert.equal(reason, "timeout");
+      assert.match(scene.warnings.join(), /has failed: .*job timeout or stall timeout/);
     });
   }
 
