@@ -300,6 +300,26 @@ def test_a_thread_and_a_task_are_told_to_stop(site, caplog, setting):
         until("the worker warns", lambda: "has stopped: timeout" in caplog.text)
 
 
+@pytest.mark.parametrize("reason", ["cancelled", "timeout"])
+def test_a_rejected_checkpoint_has_the_reason_before_the_session_does(site, monkeypatch, reason):
+    monkeypatch.setattr("waybill._attempt.Attempt.stop", lambda *_: None)
+    queue = site.queue(retries=0, **{"job_timeout": 2} if reason == "timeout" else {})
+    reasons = []
+
+    @queue.job
+    def saving(job):
+        if reason == "cancelled":
+            saving.get(job.id).cancel()
+        try:
+            until("a checkpoint is rejected", lambda: job.save(1))
+        finally:
+            reasons.append(job.stopping)
+
+    saving.send()
+    site.work(queue)
+    assert until("the job stops", lambda: reasons)[0] == reason
+
+
 def test_an_old_worker_leaves_a_new_function_to_others_for_a_while(site):
     old, new = site.queue(), site.queue()
     echo_on(old)

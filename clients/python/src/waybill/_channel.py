@@ -204,7 +204,7 @@ class Channel(ABC):
             except Unavailable as error:
                 await self.transport.pause(error, since)
 
-    async def _details(self, id: str, timeout: float) -> Fields:
+    async def details(self, id: str, timeout: float) -> Fields:
         """Makes one try to read a job with its tag and reason. Returns nothing after a failure."""
         with contextlib.suppress(Error):
             async with self._single_calls:
@@ -213,7 +213,7 @@ class Channel(ABC):
         return {}
 
     async def _check_repeat(self, id: str, tag: str) -> None:
-        if (other := (await self._details(id, self.timeout)).get("tag") or tag) != tag:
+        if (other := (await self.details(id, self.timeout)).get("tag") or tag) != tag:
             raise Rejected(
                 f"job {id} of function {other} has this id or unique key, and a queue's functions "
                 f"share them; begin yours with a prefix such as '{tag}:'",
@@ -226,7 +226,7 @@ class Channel(ABC):
         now = time.monotonic()
         if not ended and wait_s > POLL_S and now - self._explained_at > EXPLAIN_EVERY_S:
             self._explained_at = now
-            if (job := await self._details(ids[0], LAST_LOOK_S)) and (cause := obstacle(job)):
+            if (job := await self.details(ids[0], LAST_LOOK_S)) and (cause := obstacle(job)):
                 log.warning("still waiting for job %s: %s", ids[0], cause)
         return ended
 
@@ -318,7 +318,7 @@ class AsyncChannel(Channel):
         with contextlib.suppress(asyncio.TimeoutError, Unavailable):
             if has_ended(job := await asyncio.wait_for(self.status(id), LAST_LOOK_S)):
                 return await asyncio.wait_for(self._watcher.wait(id), LAST_LOOK_S)
-            job = await asyncio.wait_for(self._details(id, LAST_LOOK_S), LAST_LOOK_S) or job
+            job = await asyncio.wait_for(self.details(id, LAST_LOOK_S), LAST_LOOK_S) or job
         raise timed_out(id, timeout, job)
 
 
@@ -350,7 +350,7 @@ class BlockingChannel(Channel):
         try:
             while id not in (ended := await self.repeat(poll, deadline - time.monotonic())):
                 if time.monotonic() >= deadline:
-                    raise timed_out(id, timeout, await self._details(id, LAST_LOOK_S))
+                    raise timed_out(id, timeout, await self.details(id, LAST_LOOK_S))
             return ended[id]
         except Unavailable as error:
             raise timed_out(id, timeout) from error

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from typing import Literal
 
 from ._channel import Channel
 from ._codec import Checkpoint
@@ -10,6 +11,8 @@ from ._threads import notify
 from ._wire import Fields
 
 PROGRESS_INTERVAL_S = 0.25
+# The error of an attempt that has timed out ends with the setting. No field of a status says so.
+TIMED_OUT = ("--job-timeout", "--stall-timeout")
 
 
 class Delivery:
@@ -33,6 +36,17 @@ class Delivery:
             return not self.is_over and await channel.report("extend", handle, fields)
 
         return await channel.repeat(call)
+
+    async def find_end(
+        self, attempt: int, is_blocking: bool
+    ) -> Literal["cancelled", "timeout", "lost"]:
+        """Asks why the lease has ended. A rejected checkpoint can overtake the session's event."""
+        channel = self.channel.twin(is_blocking)
+        job = await channel.details(self.message["messageId"], channel.timeout)
+        if job.get("state") == "cancelled":
+            return "cancelled"
+        own = [it.get("error", "") for it in job.get("history", []) if it["attempt"] == attempt]
+        return "timeout" if own and own[-1].endswith(TIMED_OUT) else "lost"
 
     def report_progress(self, progress: Fields) -> None:
         """May be called on any thread, and in a tight loop."""

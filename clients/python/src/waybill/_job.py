@@ -87,7 +87,8 @@ class Job:
 
     async def _store(self, is_blocking: bool) -> None:
         if self._delivery and not await self._delivery.save(is_blocking):
-            self.stopping = self.stopping or "lost"
+            reason = self.stopping or await self._delivery.find_end(self.attempt, is_blocking)
+            self.stopping = self.stopping or reason
         if self.stopping:
             raise Stopped(self.stopping)
 
