@@ -40,7 +40,7 @@ impl MessageService {
         let subject = Subject { topic: &topic, group: &group, by_handle: false };
         let calls = route.readable_brokers().iter().map(|broker| {
             timeout(
-                SUBSCRIBE_TIMEOUT,
+                SUBSCRIBE_TIMEOUT + self.extra_wait(),
                 self.call(broker, &topic, command.clone(), SUBSCRIBE_TIMEOUT),
             )
         });

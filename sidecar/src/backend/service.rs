@@ -6,7 +6,7 @@ use std::{
 };
 
 use tokio::time::Instant;
-use waybill_net::remoting::{Transport, TransportError};
+use waybill_net::remoting::{PatientTransport, Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::internal::members::UPTIME_MS;
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig, codes::response};
@@ -35,7 +35,7 @@ pub struct MessageService {
 }
 
 pub(super) struct Inner {
-    pub(super) transport: Arc<dyn Transport>,
+    pub(super) transport: Arc<PatientTransport>,
     pub(super) config: Arc<Live<Config>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: BackendMetrics,
@@ -82,8 +82,13 @@ impl MessageService {
     ) -> Self {
         let now = config.get();
         let size = |number: i64| usize::try_from(number).unwrap_or(1);
+        // A limit that the user has chosen is exact.
+        let (live, default_ms) =
+            (Arc::clone(&config), Config::default().backend_request_timeout_ms);
+        let is_default = move || live.get().backend_request_timeout_ms == default_ms;
+        let transport = Arc::new(PatientTransport::new(transport, is_default));
         let inner = Inner {
-            routes: Routes::new(Arc::clone(&transport), Arc::clone(&config), metrics.clone()),
+            routes: Routes::new(transport.clone(), Arc::clone(&config), metrics.clone()),
             topics: Cache::new(size(now.topic_config_cache_max_num)),
             groups: Cache::new(size(now.subscription_group_config_cache_max_num)),
             expiring_readers: Cache::new(size(now.topic_config_cache_max_num)),
@@ -235,6 +240,12 @@ impl MessageService {
     /// Returns the timeout of requests other than long polls.
     pub(super) fn request_timeout(&self) -> Duration {
         millis(self.inner.config.get().backend_request_timeout_ms)
+    }
+
+    /// Returns the most that a slow disk adds to a request's timeout. An enclosing deadline must
+    /// allow for it.
+    pub(crate) fn extra_wait(&self) -> Duration {
+        self.inner.transport.longest_extra_wait()
     }
 }
 

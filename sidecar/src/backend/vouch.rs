@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::time::timeout;
+use waybill_net::remoting::Transport as _;
 use waybill_protocol::internal::members::{MEMBERS_VERSION, SidecarReport};
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{

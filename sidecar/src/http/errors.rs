@@ -124,7 +124,10 @@ impl From<Problem> for Failure {
             return Self { message: format!("{problem}: {}", cause.message), ..cause };
         }
         let advice = match problem {
-            Problem::Backend(BackendError::Timeout) => "; the call may still have taken effect",
+            Problem::Backend(BackendError::Timeout) => {
+                "; the call may still have taken effect. If this goes on, check the broker's disk \
+                 and backendRequestTimeoutMillis"
+            }
             Problem::Backend(BackendError::NotSupported) => "; it needs a newer Waybill broker",
             Problem::BodyTooLarge(_) => {
                 " bytes; store large data elsewhere and send a reference to it, or raise \

@@ -1,6 +1,7 @@
 //! The receipt manager's interface to brokers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use waybill_protocol::handle::ReceiptHandle;
@@ -81,6 +82,11 @@ pub trait Changer: Send + Sync + 'static {
     /// Returns whether a broker prolongs leases after an outage. Must be a cheap lookup.
     fn has_grace(&self, _broker: &str) -> bool {
         false
+    }
+
+    /// Returns the time that a slow disk may add to each request.
+    fn extra_wait(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns how many leases one call can change in the time of one request.

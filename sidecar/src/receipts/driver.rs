@@ -51,6 +51,8 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
 }
 
 async fn request(mut batch: InFlight, changer: Arc<dyn Changer>, limit: Duration) {
+    // A change may wait for one request before its own.
+    let limit = limit + 2 * changer.extra_wait();
     let results = match timeout(limit, call(&mut batch, changer.as_ref())).await {
         Ok(results) => results,
         Err(_) => batch.asked.iter().map(|_| Err(ChangeError::Timeout)).collect(),

@@ -7,6 +7,7 @@ pub mod decisions;
 mod frames;
 mod incoming;
 mod memory;
+mod patient;
 pub mod route_memory;
 pub mod server;
 mod signing;
@@ -14,6 +15,7 @@ mod transport;
 
 pub use self::{
     incoming::{IncomingRequests, OnRequest},
+    patient::PatientTransport,
     signing::SigningTransport,
     transport::{Transport, TransportError},
 };

@@ -19,3 +19,8 @@ pub const DROPPED_STORED_AT: &str = "droppedStoredAt";
 pub const POP_BATCH_SIZE: &str = "batchSize";
 /// The highest [`POP_BATCH_SIZE`].
 pub const POP_BATCH_SIZE_MAX: u16 = 256;
+
+/// Ext field of responses from a broker with a slow disk: the time to add to each call's timeout.
+pub const EXTRA_WAIT_MS: &str = "extraWaitMs";
+/// The highest [`EXTRA_WAIT_MS`]. With the sidecar's own 2 s, it ends before a library gives up.
+pub const EXTRA_WAIT_MS_MAX: u32 = 12_000;

@@ -1,6 +1,7 @@
 //! Implements the receipt manager's [`Changer`] on top of the backend.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use waybill_protocol::{
@@ -46,6 +47,10 @@ impl Changer for MessageService {
 
     fn has_grace(&self, broker: &str) -> bool {
         self.inner.features.was_waybill(broker)
+    }
+
+    fn extra_wait(&self) -> Duration {
+        MessageService::extra_wait(self)
     }
 
     fn batch_limit(&self, broker: &str) -> usize {

@@ -137,7 +137,8 @@ impl MessageService {
 
     /// Groups neighbours with the same target, and refuses the leases that are known to be invalid.
     fn lease_runs(&self, entries: Vec<PendingLease>) -> Vec<LeaseRun<PendingLease>> {
-        let timeout = i64::try_from(self.request_timeout().as_millis()).unwrap_or(i64::MAX);
+        let timeout = self.request_timeout() + self.extra_wait();
+        let timeout = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
         let start_by = self.inner.batcher.now().saturating_add(timeout);
         let mut runs: Vec<LeaseRun<PendingLease>> = Vec::new();
         let mut group_max = usize::MAX;

@@ -53,7 +53,7 @@ impl MessageService {
     /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (no readable queue, or the group may not
     /// consume), `IllegalFilter` or a retryable error.
     pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
-        let time_limit = self.poll_timeout(request.poll_ms);
+        let time_limit = self.poll_timeout(request.poll_ms).saturating_add(self.extra_wait());
         let popping = self.pop_waiting(Arc::new(request));
         timeout(time_limit, popping).await.unwrap_or(Err(BackendError::Timeout))
     }
@@ -79,7 +79,8 @@ impl MessageService {
             service.pop_from(&name, &asked, cluster.as_ref()).await?
         });
         let began = Instant::now();
-        let answer = timeout(self.request_timeout(), popping).await.unwrap_or_else(|_elapsed| {
+        let limit = self.request_timeout() + self.extra_wait();
+        let answer = timeout(limit, popping).await.unwrap_or_else(|_elapsed| {
             self.note_silence(broker);
             Err(BackendError::Timeout)
         });

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tokio::time::Instant;
-use waybill_net::remoting::OnRequest;
+use waybill_net::remoting::{OnRequest, Transport as _};
 use waybill_protocol::topic::MessageType;
 use waybill_protocol::{
     message::sys_flag,

@@ -151,8 +151,10 @@ impl Messaging {
             .grpc_client_consumer_max_long_polling_timeout_ms
             .max(config.grpc_client_consumer_min_long_polling_timeout_ms);
         let poll_ms = receive.wait_ms.min(longest_ms).max(0);
-        let deadline =
-            Deadline::new(Duration::from_millis(poll_ms.unsigned_abs()), self.broker_timeout());
+        let wait = Duration::from_millis(poll_ms.unsigned_abs());
+        // Clients give up soon after a long wait, which leaves time for a slow disk by itself.
+        let extra_wait = self.messages.extra_wait().saturating_sub(wait);
+        let deadline = Deadline::new(wait, self.broker_timeout() + extra_wait);
         let alive = self.sessions.waiting_call(&caller.client_id);
 
         let profile = &receive.profile;

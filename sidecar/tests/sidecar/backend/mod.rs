@@ -15,6 +15,7 @@ pub(crate) mod scripted;
 mod send_batches;
 mod serve;
 mod service;
+mod slow_disk;
 mod switches;
 mod tls;
 mod upgrade;

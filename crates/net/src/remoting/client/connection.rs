@@ -307,7 +307,7 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<ConnectionState>) 
 /// Returns a request that every broker answers from memory, however slow its disk is.
 ///
 /// A name server rejects it, which proves just as well that it is alive.
-pub(super) fn probe() -> Command {
+pub(crate) fn probe() -> Command {
     let beat = HeartbeatData { client_id: PROBE_CLIENT_ID.to_owned(), ..HeartbeatData::default() };
     Command::request(request::HEART_BEAT).with_json(&beat)
 }

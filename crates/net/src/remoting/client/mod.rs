@@ -20,7 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use waybill_ops::budget::ConnectionShare;
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
-use self::connection::{SendError, probe};
+use self::connection::SendError;
+pub(super) use self::connection::probe;
 pub use self::{
     connection::{CloseReason, Connection},
     socket::ConnectError,

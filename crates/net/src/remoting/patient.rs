@@ -1,0 +1,124 @@
+//! Waits longer for a broker that reports a slow disk.
+//!
+//! With a fixed timeout below the time of a sync, every write would take effect and yet fail, and
+//! so would each repeat. A broker that is frozen, or whose disk hangs, reports nothing new, so
+//! calls to it end as quickly as before.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::{Mutex, RwLock};
+use waybill_protocol::internal::{EXTRA_WAIT_MS, EXTRA_WAIT_MS_MAX};
+use waybill_protocol::remoting::Command;
+
+use super::client::probe;
+use super::{OnRequest, Transport, TransportError};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bounds the memory for slow brokers that have left without a failed call.
+const SLOW_BROKERS_MAX: usize = 1_024;
+
+/// A [`Transport`] that adds to each timeout what the broker's latest response has asked for.
+#[derive(Clone)]
+pub struct PatientTransport(Arc<Shared>);
+
+struct Shared {
+    inner: Arc<dyn Transport>,
+    is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
+    /// By address. Quick brokers have no entry.
+    extra_waits: RwLock<BTreeMap<String, Duration>>,
+    /// The addresses with a probe in flight.
+    probing: Mutex<BTreeSet<String>>,
+}
+
+impl PatientTransport {
+    /// Wraps `inner`. While `is_enabled` returns false, timeouts stay as they are.
+    pub fn new(
+        inner: Arc<dyn Transport>,
+        is_enabled: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            inner,
+            is_enabled: Box::new(is_enabled),
+            extra_waits: RwLock::default(),
+            probing: Mutex::default(),
+        }))
+    }
+
+    /// Returns the extra wait of the slowest broker, for deadlines that enclose several calls.
+    #[must_use]
+    pub fn longest_extra_wait(&self) -> Duration {
+        self.if_enabled(self.0.extra_waits.read().values().max())
+    }
+
+    fn if_enabled(&self, extra_wait: Option<&Duration>) -> Duration {
+        extra_wait.copied().filter(|_| (self.0.is_enabled)()).unwrap_or_default()
+    }
+
+    /// Records what a broker asks for. Without a response, it asks for nothing.
+    fn record(&self, address: &str, response: Option<&Command>) {
+        let waits = &self.0.extra_waits;
+        match response.and_then(|it| it.ext.get(EXTRA_WAIT_MS)?.parse::<u32>().ok()) {
+            Some(ms) => {
+                let mut waits = waits.write();
+                if waits.len() >= SLOW_BROKERS_MAX {
+                    waits.clear();
+                }
+                let wait = Duration::from_millis(ms.min(EXTRA_WAIT_MS_MAX).into());
+                waits.insert(address.to_owned(), wait);
+            }
+            None if waits.read().contains_key(address) => _ = waits.write().remove(address),
+            None => {}
+        }
+    }
+
+    /// Fetches a response that needs no write, since a caller that only writes may never see one.
+    fn start_probe(&self, address: &str) {
+        if (self.0.is_enabled)() && self.0.probing.lock().insert(address.to_owned()) {
+            let (this, address) = (self.clone(), address.to_owned());
+            tokio::spawn(async move {
+                let response = this.0.inner.call(&address, probe(), PROBE_TIMEOUT).await;
+                this.record(&address, response.as_ref().ok());
+                this.0.probing.lock().remove(&address);
+            });
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for PatientTransport {
+    async fn call(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
+        let extra_wait = self.if_enabled(self.0.extra_waits.read().get(address));
+        let result = self.0.inner.call(address, request, timeout.saturating_add(extra_wait)).await;
+        match &result {
+            Err(TransportError::Timeout) => self.start_probe(address),
+            Err(TransportError::Overloaded) => {}
+            result => self.record(address, result.as_ref().ok()),
+        }
+        result
+    }
+
+    async fn oneway(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
+        self.0.inner.oneway(address, request, timeout).await
+    }
+
+    fn connection(&self, address: &str) -> u64 {
+        self.0.inner.connection(address)
+    }
+
+    fn on_request(&self, listener: OnRequest) {
+        self.0.inner.on_request(listener);
+    }
+}

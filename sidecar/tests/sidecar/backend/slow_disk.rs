@@ -1,0 +1,67 @@
+//! The wait for a broker follows its disk.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use waybill_protocol::{internal::EXTRA_WAIT_MS, remoting::codes::request};
+use waybill_sidecar::backend::{BackendError, MessageService};
+
+use super::scripted::{Scripted, ok, route, service};
+use super::service::{send_request, sent};
+
+/// The time of a write, and the extra wait that the broker asks for, in milliseconds.
+type Disk = Arc<Mutex<(u64, Option<u32>)>>;
+
+fn broker(disk: &Disk) -> Arc<Scripted> {
+    let disk = Arc::clone(disk);
+    Scripted::waiting(move |_, command| {
+        let (write_ms, extra_wait_ms) = *disk.lock();
+        async move {
+            let mut answer = match command.code {
+                request::GET_ROUTEINFO_BY_TOPIC => return route(&["a"], 1),
+                request::SEND_MESSAGE_V2 => {
+                    sleep(Duration::from_millis(write_ms)).await;
+                    sent(1)
+                }
+                _ => ok(),
+            };
+            extra_wait_ms.inspect(|ms| answer.ext.set_number(EXTRA_WAIT_MS, *ms));
+            Ok(answer)
+        }
+        .boxed()
+    })
+}
+
+/// Returns the seconds after which a send has succeeded, or timed out.
+async fn send(service: &MessageService) -> Result<u64, u64> {
+    sleep(Duration::from_millis(100)).await;
+    let began = Instant::now();
+    let result = service.send(send_request(1)).await;
+    assert!(matches!(result, Ok(_) | Err(BackendError::Timeout)), "{result:?}");
+    let seconds = began.elapsed().as_secs();
+    result.map(|_| seconds).map_err(|_| seconds)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeat_waits_for_a_slow_disk_within_a_bound_and_until_it_is_quick_again() {
+    let disk = Disk::new(Mutex::new((5_000, Some(u32::MAX))));
+    let service = service(broker(&disk), |_| {}).service;
+    assert_eq!([send(&service).await, send(&service).await], [Err(2), Ok(5)]);
+    disk.lock().0 = 60_000;
+    assert_eq!(send(&service).await, Err(14));
+    *disk.lock() = (0, None);
+    assert_eq!(send(&service).await, Ok(0));
+    disk.lock().0 = 60_000;
+    assert_eq!([send(&service).await, send(&service).await], [Err(2), Err(2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_configured_timeout_is_exact() {
+    let disk = Disk::new(Mutex::new((1_000, Some(10_000))));
+    let service = service(broker(&disk), |it| it.backend_request_timeout_ms = 2_001).service;
+    assert_eq!(send(&service).await, Ok(1));
+    disk.lock().0 = 5_000;
+    assert_eq!(send(&service).await, Err(2));
+}
