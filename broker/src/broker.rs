@@ -6,15 +6,15 @@ mod sidecars;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-use waybill_net::remoting::Transport;
 use waybill_net::remoting::route_memory::RouteMemory;
+use waybill_net::remoting::{PatientTransport, Transport};
 use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Validate};
@@ -42,6 +42,8 @@ pub struct Broker {
     overrides: Mutex<Overrides>,
     /// Cleared by `mqadmin wipeWritePerm`: routes then lead producers to other brokers.
     pub(crate) routes_writable: AtomicBool,
+    /// The time that callers should add to their timeouts, because writes are slow.
+    pub(crate) extra_wait_ms: AtomicU32,
     pub(crate) rates: Mutex<Rates>,
     /// One permit per running request of a tool.
     pub(crate) tool_requests: Semaphore,
@@ -89,7 +91,7 @@ impl Broker {
         let metrics = Arc::new(Metrics::new());
         let mut store_options = store_options(&config);
         adjust(&mut store_options);
-        let cluster = gate.connect().map_err(unusable)?;
+        let cluster = Arc::new(PatientTransport::new(gate.connect().map_err(unusable)?, || true));
         // The counters of a process appear once, with its own log.
         if gate.config.load().broker_name == config.broker_name {
             gate.access.register(&mut metrics.registry().lock());
@@ -110,6 +112,7 @@ impl Broker {
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
             overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
+            extra_wait_ms: AtomicU32::new(0),
             routes_writable: AtomicBool::new(true),
             rates: Mutex::new(Rates::new(core.state.now())),
             tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),

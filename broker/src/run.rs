@@ -1,6 +1,7 @@
 //! A running broker: opening and periodic work.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -15,6 +16,7 @@ use crate::broker::unusable;
 use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::RetentionReport;
 use crate::core::settle::grace::{OutageWatch, WATCH_INTERVAL};
+use crate::core::settle::write_watch::WriteWatch;
 use crate::core::{DeliveryStep, UnreadCount};
 use crate::error::BrokerError;
 use crate::gate::Gate;
@@ -115,9 +117,11 @@ impl Broker {
     }
 
     async fn watch_outages(&self) {
-        let mut watch = OutageWatch::default();
+        let (mut watch, mut writes) = (OutageWatch::default(), WriteWatch::default());
         loop {
-            if self.core().settle.watch_outage(&mut watch) {
+            let delay = writes.sample(self.core().state.store());
+            self.extra_wait_ms.store(delay.extra_wait_ms, Ordering::Relaxed);
+            if self.core().settle.watch_outage(&mut watch, delay) {
                 self.offer_leases_again();
             }
             self.core().receive.save_limits();

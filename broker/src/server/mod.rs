@@ -38,8 +38,10 @@ pub(crate) use send_once::stop::announce_taken_keys;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use std::str::FromStr;
+use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
+use waybill_protocol::internal::EXTRA_WAIT_MS;
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody, Treatment};
 
@@ -132,6 +134,10 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
     let code = canonical(command.code);
     if Treatment::of(code).proof.needs_put(answer.code) {
         Box::pin(ownership::prove(broker, command, &mut answer)).await;
+    }
+    let extra_wait_ms = broker.extra_wait_ms.load(Ordering::Relaxed);
+    if extra_wait_ms > 0 && command.is_from_waybill() {
+        answer.ext.set_number(EXTRA_WAIT_MS, extra_wait_ms);
     }
     broker.metrics.request(code, answer.code);
     answer.reply_to(command)

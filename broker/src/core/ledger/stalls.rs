@@ -32,6 +32,8 @@ pub(in crate::core) struct RunningJob {
 struct Silence {
     job: RunningJob,
     since_ms: i64,
+    /// The part of this silence that the broker may have caused.
+    excused_ms: i64,
     is_overdue: bool,
 }
 
@@ -55,15 +57,22 @@ impl StallWatch {
                 job.reported_ms.is_none() && ahead_ms.is_some_and(|ms| *ms <= pop_time_ms);
             let known = before.get(&key).filter(|_| !may_wait);
             let since_ms = known.map_or(now_ms, |it| it.since_ms.max(job.reported_ms.unwrap_or(0)));
-            let is_overdue = job.reachable_ms - since_ms >= timeout_ms;
+            let excused_ms =
+                known.filter(|it| it.since_ms == since_ms).map_or(0, |it| it.excused_ms);
+            let is_overdue = job.reachable_ms - since_ms - excused_ms >= timeout_ms;
             // The reports that a short freeze has delayed get one more sweep to arrive.
             if is_overdue && known.is_some_and(|it| it.is_overdue) {
                 stalled.push(key);
             } else {
-                self.0.insert(key, Silence { job, since_ms, is_overdue });
+                self.0.insert(key, Silence { job, since_ms, excused_ms, is_overdue });
             }
         }
         stalled
+    }
+
+    /// Allows each job this much more time for its next report. Repeated calls do not add up.
+    pub(in crate::core) fn excuse(&mut self, ms: i64) {
+        self.0.values_mut().for_each(|it| it.excused_ms = it.excused_ms.max(ms));
     }
 
     /// Returns for each buffer the earliest pop time of a job that has just reported or ended.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::Settler;
+use super::write_watch::WriteDelay;
 use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger, LedgerChange};
 use crate::core::state::group_topic::{GroupTopic, lock_all};
 use crate::core::state::record::record_changes;
@@ -27,7 +28,7 @@ const PLAIN_GRACE_MS: i64 = 5_000;
 /// Deadlines are rounded up to this, so that most passes during an outage change nothing.
 const STEP_MS: i64 = 1_000;
 /// Writes that are rejected or delayed for this long are an outage.
-const BLOCKED_MS: i64 = 2_000;
+pub(super) const BLOCKED_MS: i64 = 2_000;
 /// The interval at which the time is saved while long jobs run.
 const SAVE_INTERVAL_MS: i64 = 10_000;
 /// The saved time lags by this, because a crash may still swallow the latest deliveries.
@@ -103,7 +104,7 @@ impl Settler {
     }
 
     /// Keeps leases alive through an outage of the running broker. Returns true at its end.
-    pub(crate) fn watch_outage(&self, watch: &mut OutageWatch) -> bool {
+    pub(crate) fn watch_outage(&self, watch: &mut OutageWatch, delay: WriteDelay) -> bool {
         let now = self.state.now();
         if self.state.store.admit(Admit::State).is_ok() {
             watch.rejected_since_ms = None;
@@ -112,7 +113,12 @@ impl Settler {
         }
         let stalled_for = self.state.store.object_stats().unwrap_or_default().stalled_for;
         let stalled_ms = i64::try_from(stalled_for.as_millis()).unwrap_or(i64::MAX);
-        let blocked_ms = stalled_ms.max(now - watch.rejected_since_ms.unwrap_or(now));
+        let mut blocked_ms = stalled_ms.max(now - watch.rejected_since_ms.unwrap_or(now));
+        // A disk that is steadily slow is no outage, or no lease on it would ever expire.
+        if delay.pending_ms >= BLOCKED_MS + i64::from(delay.extra_wait_ms) {
+            blocked_ms = blocked_ms.max(delay.pending_ms);
+        }
+        self.excuse_slow_writes(delay);
         if let Some(pause) = self.state.lease_clock.wind_unless_stopped() {
             warn!(gap_ms = pause.end - pause.start, "the broker stood still; leases get more time");
             watch.outage_since_ms.get_or_insert(pause.start);

@@ -8,6 +8,7 @@
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `slow_pops`: leases whose first write is slow
+//! - `write_watch`: the time that writes take
 //! - `pace`: checkpoints that outrun retention
 //! - `stalls`: attempts whose reports have ceased
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
@@ -36,6 +37,7 @@ mod sessions;
 mod slow_pops;
 mod stalls;
 mod statements;
+pub(crate) mod write_watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

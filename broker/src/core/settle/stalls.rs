@@ -10,6 +10,7 @@ use waybill_store::Admit;
 use super::Settler;
 use super::grace::MANAGED_GRACE_MS;
 use super::outcome::Outcome;
+use super::write_watch::WriteDelay;
 use crate::clients::liveness::OVERDUE_MS;
 use crate::core::ledger::outage::Reconnect;
 use crate::core::ledger::stalls::{Buffer, DeliveryKey, RunningJob};
@@ -38,6 +39,15 @@ impl Settler {
                 }
             }
             watches.insert(group.id, watch);
+        }
+    }
+
+    /// Gives running jobs the time for which their delivery or their last report may have waited.
+    pub(super) fn excuse_slow_writes(&self, delay: WriteDelay) {
+        // Doubled, because the write began before it was noticed, and has not ended yet.
+        let waited_ms = delay.pending_ms.saturating_mul(2).max(delay.extra_wait_ms.into());
+        if waited_ms > 0 {
+            self.stalls.lock().values_mut().for_each(|watch| watch.excuse(waited_ms));
         }
     }
 

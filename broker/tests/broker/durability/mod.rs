@@ -4,5 +4,6 @@ mod crash;
 mod damage;
 pub(crate) mod repair;
 mod slow_disk;
+mod slow_jobs;
 mod small_log;
 mod start;

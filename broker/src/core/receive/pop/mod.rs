@@ -41,6 +41,9 @@ const BACKOFF_RECHECK_MS: i64 = 100;
 
 /// A lease of the default duration outlasts a slow write, so its pop needs no timer.
 const LONG_LEASE_MS: i64 = 60_000;
+/// After a write that has taken this long, nobody may be left to read the answer. Sidecars release
+/// the messages of a late answer for two minutes.
+const ABANDONED_MS: i64 = 90_000;
 
 /// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +78,7 @@ impl Receiver {
             }
             _ => return Err(BrokerError::PollingTimeout),
         };
-        if gone.is_cancelled() {
+        if gone.is_cancelled() || self.state.now() - pick.batch.pop_time_ms > ABANDONED_MS {
             self.release_undelivered(&resolved, &pick.batch);
             return Err(BrokerError::PollingTimeout);
         }
@@ -101,7 +104,7 @@ impl Receiver {
         }
     }
 
-    /// Releases messages whose client disconnected during the pop, without counting the attempt.
+    /// Releases messages whose client has given up during the pop, without counting the attempt.
     fn release_undelivered(&self, resolved: &ResolvedPop, popped: &LeasedBatch) {
         let deliveries = popped.messages.iter().map(|taken| DeliveryRef {
             queue: taken.queue,
