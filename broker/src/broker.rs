@@ -6,7 +6,7 @@ mod sidecars;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -42,8 +42,6 @@ pub struct Broker {
     overrides: Mutex<Overrides>,
     /// Cleared by `mqadmin wipeWritePerm`: routes then lead producers to other brokers.
     pub(crate) routes_writable: AtomicBool,
-    /// The time that callers should add to their timeouts, because writes are slow.
-    pub(crate) extra_wait_ms: AtomicU32,
     pub(crate) rates: Mutex<Rates>,
     /// One permit per running request of a tool.
     pub(crate) tool_requests: Semaphore,
@@ -112,7 +110,6 @@ impl Broker {
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
             overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
-            extra_wait_ms: AtomicU32::new(0),
             routes_writable: AtomicBool::new(true),
             rates: Mutex::new(Rates::new(core.state.now())),
             tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),

@@ -1,7 +1,6 @@
 //! A running broker: opening and periodic work.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -120,7 +119,6 @@ impl Broker {
         let (mut watch, mut writes) = (OutageWatch::default(), WriteWatch::default());
         loop {
             let delay = writes.sample(self.core().state.store());
-            self.extra_wait_ms.store(delay.extra_wait_ms, Ordering::Relaxed);
             if self.core().settle.watch_outage(&mut watch, delay) {
                 self.offer_leases_again();
             }

@@ -38,7 +38,6 @@ pub(crate) use send_once::stop::announce_taken_keys;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use std::str::FromStr;
-use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use waybill_protocol::internal::EXTRA_WAIT_MS;
@@ -135,8 +134,9 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
     if Treatment::of(code).proof.needs_put(answer.code) {
         Box::pin(ownership::prove(broker, command, &mut answer)).await;
     }
-    let extra_wait_ms = broker.extra_wait_ms.load(Ordering::Relaxed);
-    if extra_wait_ms > 0 && command.is_from_waybill() {
+    if let Some(extra_wait_ms) = broker.core().settle.extra_wait_ms()
+        && command.is_from_waybill()
+    {
         answer.ext.set_number(EXTRA_WAIT_MS, extra_wait_ms);
     }
     broker.metrics.request(code, answer.code);

@@ -50,6 +50,11 @@ impl Edit<'_> {
         let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
         let lease = self.ledger.get(queue, offset).filter(|it| it.pop_time_ms == pop_time_ms);
         let Some(&lease) = lease else { return };
+        if lease.state == LeaseState::Released(TimedOut)
+            && let Some(job) = state.sessions.lock().job((of.job(queue, offset), pop_time_ms))
+        {
+            job.is_timed_out = true;
+        }
         let mut batch = Batch::new();
         of.notes.update(&state.store, (queue, offset), &mut batch, |note| {
             if change.event == LeaseEvent::Timeout {

@@ -114,10 +114,10 @@ impl Settler {
         let stalled_for = self.state.store.object_stats().unwrap_or_default().stalled_for;
         let stalled_ms = i64::try_from(stalled_for.as_millis()).unwrap_or(i64::MAX);
         let mut blocked_ms = stalled_ms.max(now - watch.rejected_since_ms.unwrap_or(now));
-        // A disk that is steadily slow is no outage, or no lease on it would ever expire.
-        if delay.pending_ms >= BLOCKED_MS + i64::from(delay.extra_wait_ms) {
+        if delay.is_hanging() {
             blocked_ms = blocked_ms.max(delay.pending_ms);
         }
+        *self.write_delay.lock() = delay;
         self.excuse_slow_writes(delay);
         if let Some(pause) = self.state.lease_clock.wind_unless_stopped() {
             warn!(gap_ms = pause.end - pause.start, "the broker stood still; leases get more time");
@@ -151,7 +151,11 @@ impl Settler {
         let is_old = |lease: &Lease| now_ms - lease.pop_time_ms >= SAVE_INTERVAL_MS;
         let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         let mut ledgers = group_topics.iter().filter_map(|it| it.open_ledger());
-        if ledgers.any(|ledger| ledger.expiring(now_ms, i64::MAX).any(|(_, lease)| is_old(lease))) {
+        // Sidecars avoid a slow broker, and only a write can show that it has recovered.
+        if self.extra_wait_ms().is_some()
+            || ledgers
+                .any(|ledger| ledger.expiring(now_ms, i64::MAX).any(|(_, lease)| is_old(lease)))
+        {
             self.state.save_served_time(now_ms - RESPONSE_MS);
         }
     }

@@ -58,6 +58,8 @@ pub struct Settler {
     pub(super) pace: CheckpointPace,
     /// By group. It is locked before any ledger.
     stalls: Mutex<BTreeMap<u32, StallWatch>>,
+    /// From the latest sample.
+    write_delay: Mutex<write_watch::WriteDelay>,
 }
 
 impl Settler {
@@ -68,6 +70,7 @@ impl Settler {
             last_attempts: LastAttempts::default(),
             pace: CheckpointPace::default(),
             stalls: Mutex::default(),
+            write_delay: Mutex::default(),
         }
     }
 }

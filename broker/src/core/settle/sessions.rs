@@ -178,7 +178,8 @@ impl Settler {
             let end = state.job_end(job).ok().flatten();
             let note =
                 end.map_or_else(|| of.notes.get(&state.store, (queue, offset)), |it| it.note);
-            if was_released(ReleaseCause::TimedOut)
+            if known.is_timed_out
+                || was_released(ReleaseCause::TimedOut)
                 || note.history.iter().any(|it| it.pop == pop_time_ms && it.is_timed_out)
             {
                 stop.reason = StopReason::Timeout;

@@ -1,6 +1,7 @@
-//! Keeps the slow write of a pop from using up its managed leases.
+//! Keeps the slow write of a pop from using up its leases.
 //!
-//! A sidecar can renew a lease only after the response, and counts its duration from then.
+//! A sidecar or worker can renew a lease only after the response, and counts its duration from
+//! then.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use super::Settler;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, LeasedBatch};
 use crate::core::state::group_topic::GroupTopic;
 
-/// A sidecar renews ten seconds ahead of a deadline, or after half of a short lease.
+/// A short lease is renewed after half of its time, and a worker may rely on all of a long one.
 fn tolerated_ms(popped: &LeasedBatch) -> i64 {
-    (popped.invisible_ms / 3).clamp(300, 5_000)
+    (popped.invisible_ms / 3).clamp(300, 1_000)
 }
 
 impl Settler {
@@ -35,7 +36,7 @@ impl Settler {
         }
     }
 
-    /// Lets the managed leases of a pop begin now, if its write is slow.
+    /// Lets the leases of a pop begin now, if its write is slow.
     #[inline]
     pub(in crate::core) fn make_up_for_slow_pop(&self, of: &GroupTopic, popped: &LeasedBatch) {
         let LeasedBatch { pop_time_ms, invisible_ms, .. } = *popped;
@@ -46,7 +47,9 @@ impl Settler {
         }
         let Some(ledger) = of.open_ledger() else { return };
         let (now_ms, mut events) = (self.state.now(), Vec::new());
-        let is_short = |it: &Lease| it.is_managed() && !it.is_live(now_ms + invisible_ms);
+        let is_short = |it: &Lease| {
+            (it.is_managed() || it.client_chose_duration) && !it.is_live(now_ms + invisible_ms)
+        };
         for message in &popped.messages {
             let (queue, offset) = (message.queue, message.offset);
             if ledger.get(queue, offset).is_some_and(is_short) {

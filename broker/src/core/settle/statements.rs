@@ -296,7 +296,8 @@ impl Edit<'_> {
     /// Gives a lease a new length from now, and notes that length, which its row does not keep.
     fn extend(&mut self, delivery: DeliveryRef, length_ms: i64) -> Effect {
         let Self { settler, group_topic: of, .. } = *self;
-        let effect = self.change(LeaseChange::new(delivery, length_ms, LeaseEvent::Heartbeat));
+        let granted_ms = self.with_write_time(length_ms);
+        let effect = self.change(LeaseChange::new(delivery, granted_ms, LeaseEvent::Heartbeat));
         if matches!(effect, Effect::Changed { .. }) {
             let job = (delivery.queue, delivery.offset);
             of.notes.update(&settler.state.store, job, &mut self.ends().rows, |note| {
@@ -309,11 +310,18 @@ impl Edit<'_> {
     /// Renews a lease by the length that its worker has chosen, unless it lasts longer anyway.
     fn renew(&mut self, delivery: DeliveryRef, lease: &Lease) -> Effect {
         let length_ms = self.chosen_length_ms(delivery, lease);
-        if lease.is_leased(self.now_ms) && length_ms <= lease.deadline_ms() - self.now_ms {
+        if lease.is_leased(self.now_ms)
+            && self.with_write_time(length_ms) <= lease.deadline_ms() - self.now_ms
+        {
             let pop_time_ms = delivery.pop_time_ms;
             return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms };
         }
         self.extend(delivery, length_ms)
+    }
+
+    /// A worker counts from the answer, which a slow disk delays. A short lease stays short.
+    fn with_write_time(&self, length_ms: i64) -> i64 {
+        length_ms.saturating_add(length_ms.min(self.settler.extra_wait_ms().unwrap_or(0).into()))
     }
 
     fn chosen_length_ms(&self, delivery: DeliveryRef, lease: &Lease) -> i64 {

@@ -10,6 +10,7 @@ use tracing::warn;
 use waybill_protocol::internal::EXTRA_WAIT_MS_MAX;
 use waybill_store::{Commit, Store};
 
+use super::Settler;
 use super::grace::{BLOCKED_MS, WATCH_INTERVAL};
 
 const WARNING_INTERVAL_S: u64 = 60;
@@ -20,7 +21,22 @@ pub(crate) struct WriteDelay {
     /// The age of the oldest write that is known to be unfinished.
     pub(super) pending_ms: i64,
     /// The time that callers should add to their timeouts, judging by the last finished write.
-    pub(crate) extra_wait_ms: u32,
+    pub(super) extra_wait_ms: u32,
+}
+
+impl WriteDelay {
+    /// A disk that is steadily slow does not count, or no lease on it would ever expire.
+    pub(super) fn is_hanging(self) -> bool {
+        self.pending_ms >= BLOCKED_MS + i64::from(self.extra_wait_ms)
+    }
+}
+
+impl Settler {
+    /// Returns the time that callers should add to their timeouts, or `None` if writes are quick.
+    pub(crate) fn extra_wait_ms(&self) -> Option<u32> {
+        let delay = *self.write_delay.lock();
+        if delay.is_hanging() { Some(0) } else { Some(delay.extra_wait_ms).filter(|ms| *ms > 0) }
+    }
 }
 
 /// The state between two samples.

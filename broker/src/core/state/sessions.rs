@@ -30,6 +30,8 @@ pub(in crate::core) struct SessionJob {
     pub(in crate::core) topic: Arc<str>,
     /// Its worker has reported an outcome, which may yet be rejected.
     pub(in crate::core) has_outcome: bool,
+    /// After a last attempt, only the log would say so, and its write may take a while.
+    pub(in crate::core) is_timed_out: bool,
     /// Kept, with its time, because a redelivery replaces the lease that shows the reason.
     pub(in crate::core) stop: Option<(Arc<StoppedJob>, i64)>,
 }

@@ -8,11 +8,13 @@ use waybill_broker::{Broker, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::group_settings::STALL_TIMEOUT;
 use waybill_protocol::internal::EXTRA_WAIT_MS;
+use waybill_protocol::job::JobOutcome;
 use waybill_protocol::remoting::admin::LeaseList;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, NAMED_BY_CLIENT, SubscriptionGroupConfig};
 use waybill_store::Drive;
 
+use crate::jobs::{checkpoint, report};
 use crate::support::{Rig, START_MS, config};
 
 const STEP_MS: u32 = 250;
@@ -92,7 +94,7 @@ async fn a_job_neither_stalls_nor_expires_while_its_delivery_hangs() {
         let rig = rig(stall_timeout_ms).await;
         let pop = receive(&rig, lease_ms);
         pass(&rig, 40_000, HANGS).await;
-        assert_eq!(extra_wait_ms(&rig).await, None, "nobody should wait for a disk that hangs");
+        assert_eq!(extra_wait_ms(&rig).await, Some(0), "nobody should wait for a disk that hangs");
         pass(&rig, 1_000, STEP_MS).await;
         assert_eq!(pop.await.unwrap().code, response::SUCCESS);
         assert!(is_leased(&rig).await, "{stall_timeout_ms:?}");
@@ -124,9 +126,37 @@ async fn a_steadily_slow_disk_gets_more_time_and_is_no_outage() {
         receive(&rig, lease_ms);
         pass(&rig, 6_000, 3_000).await;
         assert!(is_leased(&rig).await, "{stall_timeout_ms:?}");
-        pass(&rig, 9_000, 3_000).await;
+        pass(&rig, 12_000, 3_000).await;
         assert!(!is_leased(&rig).await, "{stall_timeout_ms:?}");
         pass(&rig, 2_000, STEP_MS).await;
         assert_eq!(extra_wait_ms(&rig).await, None);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_workers_own_lease_counts_from_each_slow_answer() {
+    let rig = rig(None).await;
+    flood(&rig);
+    pass(&rig, 12_000, 3_000).await;
+    let work = async {
+        let got = rig.got(&receive(&rig, 10_000).await.unwrap()).remove(0);
+        for said in
+            [JobOutcome::Extend { invisible_ms: 10_000 }.into(), checkpoint("1"), checkpoint("2")]
+        {
+            tokio::time::sleep(Duration::from_millis(9_500)).await;
+            assert!(is_leased(&rig).await, "before {said:?}");
+            report(&rig, &got, said).await;
+        }
+    };
+    tokio::join!(work, pass(&rig, 60_000, 3_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_broker_notices_that_its_disk_has_recovered() {
+    let rig = rig(None).await;
+    tokio::join!(rig.send("t", "slow"), pass(&rig, 3_000, 3_000));
+    pass(&rig, 500, HANGS).await;
+    assert!(extra_wait_ms(&rig).await.is_some());
+    pass(&rig, 12_000, STEP_MS).await;
+    assert_eq!(extra_wait_ms(&rig).await, None);
 }

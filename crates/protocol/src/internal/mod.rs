@@ -21,6 +21,9 @@ pub const POP_BATCH_SIZE: &str = "batchSize";
 pub const POP_BATCH_SIZE_MAX: u16 = 256;
 
 /// Ext field of responses from a broker with a slow disk: the time to add to each call's timeout.
+///
+/// It is 0 while writes hang, since waiting does not help then.
 pub const EXTRA_WAIT_MS: &str = "extraWaitMs";
-/// The highest [`EXTRA_WAIT_MS`]. With the sidecar's own 2 s, it ends before a library gives up.
-pub const EXTRA_WAIT_MS_MAX: u32 = 12_000;
+/// The highest [`EXTRA_WAIT_MS`]. With the sidecar's own 2 s, a call ends before the 10 s after
+/// which `waybill` gives up, or a drain is cut short.
+pub const EXTRA_WAIT_MS_MAX: u32 = 7_000;

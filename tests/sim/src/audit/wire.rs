@@ -244,7 +244,7 @@ impl Audit {
             for wrong in history.delivered(asked.step, step, &new, excuse) {
                 self.violation(format!("{location} for {group}: {wrong}"));
             }
-            if clock - header.pop_time >= (wanted_ms / 3).min(5_000) {
+            if clock - header.pop_time >= (wanted_ms / 3).min(1_000) {
                 let history = self.history(&location, group);
                 history.written_late((asked.step, step), header.pop_time, clock);
             }

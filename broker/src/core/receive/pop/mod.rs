@@ -39,8 +39,8 @@ const DRAIN_RECHECK_MS: i64 = 1_000;
 /// The same for a worker that backs off, which any success ends.
 const BACKOFF_RECHECK_MS: i64 = 100;
 
-/// A lease of the default duration outlasts a slow write, so its pop needs no timer.
-const LONG_LEASE_MS: i64 = 60_000;
+/// Such a lease lasts until its write counts as an outage, so its pop needs no timer.
+const LONG_LEASE_MS: i64 = 15_000;
 /// After a write that has taken this long, nobody may be left to read the answer. Sidecars release
 /// the messages of a late answer for two minutes.
 const ABANDONED_MS: i64 = 90_000;
@@ -166,7 +166,6 @@ impl Poll for PopPoll<'_> {
         }
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
         if pop.invisible_ms < LONG_LEASE_MS
-            && !pop.named
             && pop.client_id.is_some()
             && !pick.batch.messages.is_empty()
         {
