@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use waybill_admin::{Error, Request, logs};
 use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsProvider};
-use waybill_net::remoting::{Transport, TransportError};
+use waybill_net::remoting::{PatientTransport, Transport, TransportError};
 use waybill_net::tls::{Connector, Trust};
 use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::codes::response;
@@ -100,8 +100,9 @@ impl TlsOptions {
             max_frame: DEFAULT_MAX_FRAME,
         };
         let member = profile::members().iter().find(|member| member.address == address);
+        let transport = signed(RemoteTransport::new(options).with_tls(self.provider()));
         Broker {
-            transport: signed(RemoteTransport::new(options).with_tls(self.provider())),
+            transport: Arc::new(PatientTransport::new(transport, || true)),
             address: address.to_owned(),
             moved_to: Mutex::new(member.and_then(|member| member.moved_to.clone())),
             uses_tls: self.trust().is_some(),

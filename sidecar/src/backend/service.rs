@@ -247,6 +247,18 @@ impl MessageService {
     pub(crate) fn extra_wait(&self) -> Duration {
         self.inner.transport.longest_extra_wait()
     }
+
+    /// Like [`Self::extra_wait`], for one broker.
+    pub(super) fn extra_wait_at(&self, broker: &str) -> Duration {
+        let address = self.inner.routes.known(broker, true);
+        address.map(|it| self.inner.transport.extra_wait(&it)).unwrap_or_default()
+    }
+
+    /// Returns whether a broker reports that its writes take seconds, or hang.
+    pub(super) fn is_struggling(&self, broker: &str) -> bool {
+        let Inner { transport, routes, .. } = &*self.inner;
+        transport.struggling().iter().any(|it| routes.known(broker, true).as_ref() == Some(it))
+    }
 }
 
 /// Converts milliseconds to a duration, treating negative values as zero.

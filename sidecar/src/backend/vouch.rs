@@ -136,7 +136,11 @@ impl MessageService {
         {
             body.deliveries = part.to_vec();
             let request = Command::request(own::CONFIRM_DELIVERIES).with_json(&body);
-            let answer = self.call(broker, &body.topic, request, limits::VOUCH_TIMEOUT).await;
+            // It takes effect on arrival, and a job's time runs while its answer is awaited.
+            let is_slow = !self.extra_wait_at(broker).is_zero();
+            let limit = if is_slow { limits::CONFIRM_PERIOD } else { limits::VOUCH_TIMEOUT };
+            let call = self.call(broker, &body.topic, request, limits::VOUCH_TIMEOUT);
+            let Ok(answer) = timeout(limit, call).await else { continue };
             if answer.is_ok_and(|answer| answer.code == response::REQUEST_CODE_NOT_SUPPORTED) {
                 self.record_max_entries(broker, Feature::Confirmation, 0);
             }

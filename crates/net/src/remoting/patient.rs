@@ -1,8 +1,8 @@
 //! Waits longer for a broker that reports a slow disk.
 //!
 //! With a fixed timeout below the time of a sync, every write would take effect and yet fail, and
-//! so would each repeat. A broker that is frozen, or whose disk hangs, reports nothing new, so
-//! calls to it end as quickly as before.
+//! so would each repeat. A broker that is frozen, or whose disk hangs, gets no extra time once a
+//! call has timed out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use super::client::probe;
 use super::{OnRequest, Transport, TransportError};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The extra wait for writes of two seconds.
+const LONG_WAIT: Duration = Duration::from_secs(4);
 /// Bounds the memory for slow brokers that have left without a failed call.
 const SLOW_BROKERS_MAX: usize = 1_024;
 
@@ -50,11 +52,27 @@ impl PatientTransport {
     /// Returns the extra wait of the slowest broker, for deadlines that enclose several calls.
     #[must_use]
     pub fn longest_extra_wait(&self) -> Duration {
-        self.if_enabled(self.0.extra_waits.read().values().max())
+        self.if_enabled(self.0.extra_waits.read().values().max()).unwrap_or_default()
     }
 
-    fn if_enabled(&self, extra_wait: Option<&Duration>) -> Duration {
-        extra_wait.copied().filter(|_| (self.0.is_enabled)()).unwrap_or_default()
+    /// Returns the extra wait of one broker.
+    #[must_use]
+    pub fn extra_wait(&self, address: &str) -> Duration {
+        self.if_enabled(self.0.extra_waits.read().get(address)).unwrap_or_default()
+    }
+
+    /// Returns the addresses of the brokers whose writes take seconds, or hang.
+    #[must_use]
+    pub fn struggling(&self) -> Vec<String> {
+        let struggles = |wait: Option<&Duration>| {
+            self.if_enabled(wait).is_some_and(|it| it.is_zero() || it >= LONG_WAIT)
+        };
+        let waits = self.0.extra_waits.read();
+        waits.iter().filter(|(_, wait)| struggles(Some(*wait))).map(|it| it.0.clone()).collect()
+    }
+
+    fn if_enabled(&self, extra_wait: Option<&Duration>) -> Option<Duration> {
+        extra_wait.copied().filter(|_| (self.0.is_enabled)())
     }
 
     /// Records what a broker asks for. Without a response, it asks for nothing.
@@ -95,8 +113,8 @@ impl Transport for PatientTransport {
         request: Command,
         timeout: Duration,
     ) -> Result<Command, TransportError> {
-        let extra_wait = self.if_enabled(self.0.extra_waits.read().get(address));
-        let result = self.0.inner.call(address, request, timeout.saturating_add(extra_wait)).await;
+        let timeout = timeout.saturating_add(self.extra_wait(address));
+        let result = self.0.inner.call(address, request, timeout).await;
         match &result {
             Err(TransportError::Timeout) => self.start_probe(address),
             Err(TransportError::Overloaded) => {}

@@ -79,7 +79,11 @@ impl MessageService {
             service.pop_from(&name, &asked, cluster.as_ref()).await?
         });
         let began = Instant::now();
-        let limit = self.request_timeout() + self.extra_wait();
+        let limit = self.request_timeout() + self.extra_wait_at(broker);
+        if self.is_struggling(broker) {
+            // Other receives need not wait for the outcome, and this one may be cancelled.
+            self.inner.turns.slow.lock().avoid(began, broker, limit);
+        }
         let answer = timeout(limit, popping).await.unwrap_or_else(|_elapsed| {
             self.note_silence(broker);
             Err(BackendError::Timeout)

@@ -99,26 +99,27 @@ impl MessageService {
                 request.topic
             )));
         }
-        let first = match group {
-            Some(group) => bucket_of(java_hash(group), queues.len()),
-            None => match self.home_queues(route, request) {
-                Some(home) => home.start + route.next_send() % home.len(),
-                None => route.next_send(),
-            },
+        let home = if group.is_none() { self.home_queues(route, request) } else { None };
+        let first = match (group, &home) {
+            (Some(group), _) => bucket_of(java_hash(group), queues.len()),
+            (None, Some(home)) => home.start + route.next_send() % home.len(),
+            (None, None) => route.next_send(),
         };
         let mut passed_over: HashSet<&str> = HashSet::new();
         let mut failure = BackendError::Unavailable("no broker".to_owned());
-        for step in 0..queues.len() {
+        // Another broker is quicker than waiting for the next owner of a log, or for a slow disk.
+        // But it may not recognise a repeat, so a message stays with a home that still answers.
+        let is_held_up = |queue: &WriteQueue| {
+            self.inner.routes.is_vacant(&queue.broker_name)
+                || (home.is_none() && self.is_struggling(&queue.broker_name))
+        };
+        // Those brokers get their turn in a second round.
+        for step in 0..2 * queues.len() {
             let Some(queue) = queues.get(first.wrapping_add(step) % queues.len()) else { break };
             if passed_over.contains(queue.broker_name.as_str()) {
                 continue;
             }
-            // Another broker is quicker than waiting for the next owner of this one's log.
-            if self.inner.routes.is_vacant(&queue.broker_name)
-                && group.is_none()
-                && queues.iter().any(|other| !self.inner.routes.is_vacant(&other.broker_name))
-            {
-                passed_over.insert(&queue.broker_name);
+            if group.is_none() && step < queues.len() && is_held_up(queue) {
                 continue;
             }
             match self.send_to(queue, request, command.clone()).await {

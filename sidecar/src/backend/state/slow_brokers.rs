@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const SLOW_POP: Duration = Duration::from_secs(1);
 /// A slow broker goes last for this multiple of its latest pop. So its jobs still begin.
 const AVOIDED_FACTOR: u32 = 10;
-const AVOIDED_MAX: Duration = Duration::from_secs(30);
+const AVOIDED_MAX: Duration = Duration::from_secs(90);
 
 /// For each broker whose latest pop was slow, the time until which it goes last.
 #[derive(Default)]
@@ -26,8 +26,14 @@ impl SlowBrokers {
             return;
         }
         // A single stall does not change the order of jobs.
-        let until = now + (took * AVOIDED_FACTOR).min(AVOIDED_MAX);
-        self.0.entry(broker.to_owned()).and_modify(|it| *it = until).or_insert(now);
+        if self.0.insert(broker.to_owned(), now).is_some() {
+            self.avoid(now, broker, took);
+        }
+    }
+
+    /// Puts a broker last whose pops take this long.
+    pub(crate) fn avoid(&mut self, now: Instant, broker: &str, takes: Duration) {
+        self.0.insert(broker.to_owned(), now + (takes * AVOIDED_FACTOR).min(AVOIDED_MAX));
     }
 
     pub(crate) fn avoided(&self, now: Instant) -> Vec<String> {

@@ -27,6 +27,8 @@ pub(crate) enum SessionEvent {
 }
 
 /// Names a delivery. Unlike its handle, the name never changes.
+///
+/// The libraries batch reports by the part before the three numbers.
 pub(crate) fn delivery_name(
     broker: &str,
     topic: &str,

@@ -6,9 +6,9 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use waybill_protocol::{internal::EXTRA_WAIT_MS, remoting::codes::request};
-use waybill_sidecar::backend::{BackendError, MessageService};
+use waybill_sidecar::backend::{BackendError, MessageService, TransportError};
 
-use super::scripted::{Scripted, ok, route, service};
+use super::scripted::{Scripted, ok, route, service, two_brokers};
 use super::service::{send_request, sent};
 
 /// The time of a write, and the extra wait that the broker asks for, in milliseconds.
@@ -50,7 +50,7 @@ async fn a_repeat_waits_for_a_slow_disk_within_a_bound_and_until_it_is_quick_aga
     let service = service(broker(&disk), |_| {}).service;
     assert_eq!([send(&service).await, send(&service).await], [Err(2), Ok(5)]);
     disk.lock().0 = 60_000;
-    assert_eq!(send(&service).await, Err(14));
+    assert_eq!(send(&service).await, Err(9));
     *disk.lock() = (0, None);
     assert_eq!(send(&service).await, Ok(0));
     disk.lock().0 = 60_000;
@@ -64,4 +64,26 @@ async fn a_configured_timeout_is_exact() {
     assert_eq!(send(&service).await, Ok(1));
     disk.lock().0 = 5_000;
     assert_eq!(send(&service).await, Err(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_avoid_a_struggling_broker_while_another_takes_them() {
+    for (extra_wait_ms, is_b_up, expected) in
+        [(0_u32, true, 0), (4_000, true, 0), (2_000, true, 4), (4_000, false, 8)]
+    {
+        let transport = two_brokers(move |address, _| {
+            let mut answer = sent(1);
+            if address.starts_with('a') {
+                answer.ext.set_number(EXTRA_WAIT_MS, extra_wait_ms);
+            } else if !is_b_up {
+                return Err(TransportError::Unreachable("down".into()));
+            }
+            Ok(answer)
+        });
+        let (service, mut brokers) = (service(transport, |_| {}).service, Vec::new());
+        for _ in 0..16 {
+            brokers.push(service.send(send_request(1)).await.expect("stored").broker_name);
+        }
+        assert_eq!(brokers[8..].iter().filter(|it| *it == "a").count(), expected, "{brokers:?}");
+    }
 }

@@ -305,7 +305,7 @@ keys! {
     /// Time limit for connecting to a broker.
     backend_connect_timeout_ms: i64 =
         "backendConnectTimeoutMillis", 1_500, Number(10, MINUTE), "ms", Restart;
-    /// Time limit for a broker's response, except for long polls. The default grows by up to 12 s
+    /// Time limit for a broker's response, except for long polls. The default grows by up to 7 s
     /// while a broker's disk is slow; any other value is exact.
     backend_request_timeout_ms: i64 =
         "backendRequestTimeoutMillis", 2 * SECOND, Number(10, 10 * MINUTE), "ms", Dynamic;
