@@ -7,28 +7,22 @@
 //! Pausing the lease clock instead would leave it behind the date for good, and remoting clients
 //! compare the times in receipt handles with their own clock.
 
-use std::time::Duration;
-
 use tracing::warn;
 
 use super::Settler;
-use super::write_watch::WriteDelay;
+use super::write_watch::{BLOCKED_MS, WriteDelay};
 use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger, LedgerChange};
 use crate::core::state::group_topic::{GroupTopic, lock_all};
 use crate::core::state::record::record_changes;
 use crate::rows::lease::CHANGE_BYTES_MAX;
 use waybill_store::{Admit, Batch};
 
-/// The interval between calls of [`Settler::watch_outage`].
-pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for a sidecar to find the broker again and renew a lease, or for the next one to adopt it.
 pub(super) const MANAGED_GRACE_MS: i64 = 30_000;
 /// Time for a consumer to repeat its own extension or ack.
 const PLAIN_GRACE_MS: i64 = 5_000;
 /// Deadlines are rounded up to this, so that most passes during an outage change nothing.
 const STEP_MS: i64 = 1_000;
-/// Writes that are rejected or delayed for this long are an outage.
-pub(super) const BLOCKED_MS: i64 = 2_000;
 /// The interval at which the time is saved while long jobs run.
 const SAVE_INTERVAL_MS: i64 = 10_000;
 /// The saved time lags by this, because a crash may still swallow the latest deliveries.

@@ -3,6 +3,8 @@
 //! Callers wait longer for a slow disk, so that work goes on at its pace. A write that outlasts
 //! even that wait is an outage. Sampling keeps the measurement out of the path of each write.
 
+use std::time::Duration;
+
 use futures::FutureExt as _;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -11,8 +13,11 @@ use waybill_protocol::internal::EXTRA_WAIT_MS_MAX;
 use waybill_store::{Commit, Store};
 
 use super::Settler;
-use super::grace::{BLOCKED_MS, WATCH_INTERVAL};
 
+/// The interval between calls of [`Settler::watch_outage`].
+pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Writes that are rejected or delayed for this long are an outage.
+pub(super) const BLOCKED_MS: i64 = 2_000;
 const WARNING_INTERVAL_S: u64 = 60;
 
 /// The pace of the store. Both times are 0 while it is quick.
