@@ -1,10 +1,12 @@
 """Jobs on real brokers whose syncs are slow or hang, with the sidecar's default timeouts."""
 
+import asyncio
 import time
 
 import pytest
 import waybill
 from harness import command
+from harness.waiting import until
 from support import Cluster, echo_on
 
 pytestmark = pytest.mark.soak
@@ -41,8 +43,8 @@ def cluster(request, stack, tmp_path, monkeypatch):
     return Cluster(stack, tmp_path, request.param)
 
 
-def set_sync_ms(cluster, ms):
-    for broker in cluster.brokers:
+def set_sync_ms(cluster, ms, brokers=None):
+    for broker in cluster.brokers[:brokers]:
         (cluster.folder / f"sync-ms-{broker.process.pid}").write_text(str(ms))
 
 
@@ -81,3 +83,56 @@ def test_a_hanging_disk_fails_no_job_before_its_start(cluster, limit):
     time.sleep(40)
     set_sync_ms(cluster, 0)
     assert run.result(90) == "done"
+
+
+def test_a_job_has_its_whole_timeout_and_is_told_of_its_end(cluster):
+    queue, ends = strict_queue(cluster, job_timeout=6), []
+
+    @queue.job
+    def hang(job):
+        began = time.monotonic()
+        reason = until("the job is told", lambda: job.stopping)
+        ends.append((reason, time.monotonic() - began))
+
+    queue.job(name="later")(lambda job: None).options(delay=3600).send()
+    set_sync_ms(cluster, 3000)
+    hang.send()
+    cluster.work(queue)
+    ((reason, seconds),) = until("the job stops", lambda: ends)
+    assert reason == "timeout"
+    assert seconds > 5
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+def test_one_slow_broker_delays_no_report_to_the_others(cluster):
+    queue, begun, slowed = strict_queue(cluster), [], []
+
+    @queue.job
+    async def save(job):
+        begun.append(job)
+        while not slowed:
+            await asyncio.sleep(0.05)
+        began = time.monotonic()
+        for step in range(3):
+            await job.asave(step)
+        return time.monotonic() - began
+
+    runs = [save.send() for _ in range(30)]
+    cluster.work(queue, len(runs))
+    until("all begin", lambda: len(begun) == len(runs))
+    set_sync_ms(cluster, 3000, brokers=1)
+    slowed.append(True)
+    assert sum(run.result(120) < 2 for run in runs) == 20
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_an_outcome_does_not_time_out_behind_an_earlier_one(cluster):
+    queue = strict_queue(cluster, job_timeout=5)
+    nap = queue.job(name="nap")(lambda job, seconds: time.sleep(seconds))
+    runs = [nap.send(3), nap.send(3.3)]
+    set_sync_ms(cluster, 4000)
+    cluster.work(queue, 2)
+    for run in runs:
+        run.result(120)
+    # A late success undoes a timeout, so only the log would show one.
+    assert "limit_ms=5000" not in cluster.sidecar.log.read_text()

@@ -11,6 +11,8 @@ interface Operation<Item, Result> {
   size(item: Item): number;
   /** Items with the same key never overtake each other, also when they are repeated. */
   orderKey?(item: Item): string | undefined;
+  /** The next request waits no longer than this for a slow one. Not for items with an order. */
+  patienceMs?: number | undefined;
 }
 
 interface Entry<Item, Result> {
@@ -61,16 +63,24 @@ export class Batcher<Item, Result> {
   async #flush(): Promise<void> {
     const batch = this.#take();
     if (batch.length > 0) {
-      try {
-        this.#settle(batch, await this.operation.submit(batch.map((entry) => entry.item)));
-      } catch (error) {
-        this.#fail(batch, error as Error);
-      }
+      const { patienceMs } = this.operation;
+      const request = this.#request(batch);
+      if (patienceMs === undefined) await request;
+      // A request that ends later may leave entries to repeat.
+      else if (!(await endsWithin(request, patienceMs))) void request.then(() => this.#wake());
     }
     this.#isBusy = false;
     if (this.#entries.length === 0) return;
     if (batch.length > 0) this.#wake();
     else this.#timer = setTimeout(() => this.#wake(), backoffMs(0));
+  }
+
+  async #request(batch: Entry<Item, Result>[]): Promise<void> {
+    try {
+      this.#settle(batch, await this.operation.submit(batch.map((entry) => entry.item)));
+    } catch (error) {
+      this.#fail(batch, error as Error);
+    }
   }
 
   #take(): Entry<Item, Result>[] {
@@ -123,4 +133,15 @@ export class Batcher<Item, Result> {
       failed.map(() => error),
     );
   }
+}
+
+/** Waits up to `ms` for work that cannot fail, and returns whether it has ended. */
+function endsWithin(work: Promise<unknown>, ms: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => resolve(false), ms);
+    void work.then(() => {
+      clearTimeout(timer);
+      resolve(true);
+    });
+  });
 }

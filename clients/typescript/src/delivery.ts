@@ -29,7 +29,7 @@ export interface Definitions {
 /** A job that a worker has received. It runs the handler, and decides the outcome. */
 export class Delivery extends Job {
   readonly #queue: RemoteQueue;
-  readonly #reports: Reports;
+  readonly #reports: ReturnType<Reports>;
   readonly #message: wire.Received;
   readonly #stored: Checkpoint;
   // Most short jobs never read their signal, which Node then does not create.
@@ -55,7 +55,7 @@ export class Delivery extends Job {
       checkpoint: stored.value,
     });
     this.#queue = queue;
-    this.#reports = reports;
+    this.#reports = reports(message);
     this.#message = message;
     this.#stored = stored;
   }

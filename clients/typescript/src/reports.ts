@@ -4,15 +4,22 @@ import { fromFailure, isInvalid, isQueueMissing } from "./errors.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
-/** A worker's reports. Each yields whether it was accepted: false after the lease's end. */
-export type Reports = Record<"ack" | "nack" | "extend", Batcher<wire.Report, boolean>>;
+/** The longest wait of an outcome for an earlier request. Its job's timeout runs meanwhile. */
+const OUTCOME_PATIENCE_MS = 500;
+
+/** The reports to one broker. Each yields whether it was accepted: false after the lease's end. */
+type Batchers = Record<"ack" | "nack" | "extend", Batcher<wire.Report, boolean>>;
+
+/** Returns a job's batchers. A slow broker must not hold up others, or their jobs would stall. */
+export type Reports = (message: wire.Received) => Batchers;
 
 export type Outcome = ["ack" | "nack", Omit<wire.Report, "receiptHandle">];
 
 /** Returns batchers that work until the signal aborts. */
 export function newReports(connection: Connection, signal?: AbortSignal): Reports {
-  const batcher = (path: string) =>
+  const batcher = (path: string, patienceMs?: number) =>
     new Batcher<wire.Report, boolean>(connection, {
+      patienceMs,
       async submit(entries) {
         const { results } = await connection.request<wire.Results>(path, { entries }, { signal });
         return results.map(({ error }) =>
@@ -22,10 +29,16 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
       size: ({ result = "", error = "", checkpoint = "" }) =>
         result.length + error.length + checkpoint.length,
     });
-  return {
-    ack: batcher("/leases/ack"),
-    nack: batcher("/leases/nack"),
-    extend: batcher("/leases/extend"),
+  const byBroker = new Map<string, Batchers>();
+  return ({ delivery = "" }) => {
+    const broker = delivery.split(":").slice(0, -3).join(":");
+    const batchers = byBroker.get(broker) ?? {
+      ack: batcher("/leases/ack", OUTCOME_PATIENCE_MS),
+      nack: batcher("/leases/nack", OUTCOME_PATIENCE_MS),
+      extend: batcher("/leases/extend"),
+    };
+    byBroker.set(broker, batchers);
+    return batchers;
   };
 }
 
@@ -43,11 +56,11 @@ export async function settle(
   const { receiptHandle, tag, messageId, deliveryAttempt } = message;
   let failure = fields.count === false ? undefined : fields.error;
   try {
-    await reports[verb].add({ receiptHandle, ...fields }, Infinity);
+    await reports(message)[verb].add({ receiptHandle, ...fields }, Infinity);
   } catch (error) {
     if (!isInvalid(error)) throw error;
     failure = `the ${verb === "ack" ? "result" : "outcome"} cannot be stored: ${error.message}`;
-    await reports.nack.add(
+    await reports(message).nack.add(
       { receiptHandle, error: failure, retry: verb === "nack" && fields.retry !== false },
       Infinity,
     );

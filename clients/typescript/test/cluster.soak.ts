@@ -162,3 +162,24 @@ it("ends a worker that starts in a deleted pod", async (t) => {
   await new Process(join(PROGRAMS, "waybill-sidecar"), ["--stop-deliveries"], pod).succeeds();
   await scene.spawn(JOINER).succeeds();
 });
+
+it("never lets a report wait in one request with those to another broker", async (t) => {
+  const { scene } = await cluster(t);
+  let begun = 0;
+  let release: (value?: unknown) => void = () => undefined;
+  const together = new Promise((resolve) => (release = resolve));
+  const save = scene.queue.job("save", async (_: object, job) => {
+    if (++begun === 30) release();
+    await together;
+    await job.save(1);
+  });
+  const runs = [];
+  // Single sends go round the brokers.
+  while (runs.length < 30) runs.push(await save.send({}));
+  scene.work({ concurrency: 30 });
+  await Promise.all(runs.map((run) => run.result()));
+  const sizes = scene
+    .requests("/extend")
+    .map(({ body }) => (JSON.parse(body) as { entries: unknown[] }).entries.length);
+  assert.deepEqual(sizes, [10, 10, 10]);
+});

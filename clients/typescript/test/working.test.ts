@@ -408,3 +408,24 @@ describe("a trace", () => {
     }
   });
 });
+
+it("reports an outcome beside a slow request, and repeats that one if it fails", async (t) => {
+  const scene = await Scene.open(t, server);
+  const acks = () => scene.requests("/ack").length;
+  let wasOpen = false;
+  scene.loses = async ({ path, response }) => {
+    if (!path.endsWith("/ack") || acks() > 1) return false;
+    await until(() => acks() > 1);
+    wasOpen = !response.destroyed;
+    return true;
+  };
+  const wait = scene.queue.job("wait", async ({ earlier }: { earlier: number }) => {
+    await until(() => acks() >= earlier);
+  });
+  await wait.send({ earlier: 0 });
+  const second = await wait.send({ earlier: 1 });
+  scene.work({ concurrency: 2 });
+  await second.result();
+  await until(() => acks() >= 3);
+  assert.equal(wasOpen, true, "the first request had to time out");
+});

@@ -84,15 +84,16 @@ class Attempt:
 
     async def report(self, kind: Report, fields: Fields) -> None:
         """Repeats an outcome until it is answered. One that cannot be stored fails the job."""
-        channel, handle = self.delivery.channel, self._message["receiptHandle"]
+        channel, message = self.delivery.channel, self._message
         try:
-            counts = await channel.repeat(lambda: channel.report(kind, handle, fields))
+            counts = await channel.repeat(lambda: channel.report(kind, message, fields))
         except Rejected as error:
             if not is_invalid(error):
                 raise
             failure = Fail(f"the {'result' if kind == 'ack' else 'outcome'} is rejected: {error}")
             log.error("%s has failed: %s", self, failure)
-            counts = await channel.repeat(lambda: channel.report("nack", handle, nack_for(failure)))
+            nack = nack_for(failure)
+            counts = await channel.repeat(lambda: channel.report("nack", message, nack))
         if not counts and not self.job.stopping:
             log.warning("%s was cancelled or has lost its lease, so its outcome is void", self)
 

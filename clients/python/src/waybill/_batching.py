@@ -25,10 +25,16 @@ def batch_size(entries: Sequence[bytes]) -> int:
 
 
 class Batcher:
-    """Has one request in flight. The entries that arrive meanwhile share the next."""
+    """Has one request in flight. The entries that arrive meanwhile share the next.
 
-    def __init__(self, call: Callable[[list[bytes]], Awaitable[Results]]) -> None:
-        self._call = call
+    With `patience_s`, the next does not wait longer than that for a slow one.
+    """
+
+    def __init__(
+        self, call: Callable[[list[bytes]], Awaitable[Results]], patience_s: float | None = None
+    ) -> None:
+        self._call, self._patience_s = call, patience_s
+        self._requests: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[tuple[bytes, asyncio.Future[Fields]]] = deque()
         self._task: asyncio.Task[None] | None = None
@@ -42,18 +48,26 @@ class Batcher:
 
     async def _flush(self) -> None:
         while self._waiting:
-            entries, futures = self._take()
-            try:
-                results: Sequence[Fields | Exception] = await self._call(entries) if entries else ()
-            except Exception as error:
-                results = [error] * len(futures)
-            for future, result in zip(futures, results, strict=True):
-                if future.done():
-                    pass
-                elif isinstance(result, Exception):
-                    future.set_exception(result)
-                else:
-                    future.set_result(result)
+            if self._patience_s is None:
+                await self._request()
+            else:
+                self._requests.add(request := self._loop.create_task(self._request()))
+                request.add_done_callback(self._requests.discard)
+                await asyncio.wait([request], timeout=self._patience_s)
+
+    async def _request(self) -> None:
+        entries, futures = self._take()
+        try:
+            results: Sequence[Fields | Exception] = await self._call(entries) if entries else ()
+        except Exception as error:
+            results = [error] * len(futures)
+        for future, result in zip(futures, results, strict=True):
+            if future.done():
+                pass
+            elif isinstance(result, Exception):
+                future.set_exception(result)
+            else:
+                future.set_result(result)
 
     def _take(self) -> tuple[list[bytes], list[asyncio.Future[Fields]]]:
         entries: list[bytes] = []

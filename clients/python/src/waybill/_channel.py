@@ -30,6 +30,8 @@ POLL_S = 20
 # The time for a response after the caller's own timeout, so that 0 still finds an ended job.
 LAST_LOOK_S = 5
 EXPLAIN_EVERY_S = 300
+# The longest wait of an outcome for an earlier request. Its job's timeout runs meanwhile.
+OUTCOME_PATIENCE_S = 0.5
 SINGLE_CALLS_AT_ONCE = 16
 
 
@@ -54,8 +56,8 @@ class Channel(ABC):
         self._explained_at = -math.inf
 
     @abstractmethod
-    def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
-        """Makes one try of one entry."""
+    def _submit(self, operation: Operation, entry: bytes, lane: str = "") -> Awaitable[Fields]:
+        """Makes one try of one entry. It waits for no entry of another lane."""
 
     @abstractmethod
     async def wait(self, id: str, timeout: float) -> Fields | None:
@@ -133,10 +135,12 @@ class Channel(ABC):
 
         return list((await self.repeat(call))["messages"])
 
-    async def report(self, kind: Report, handle: str, fields: Fields) -> bool:
+    async def report(self, kind: Report, message: Fields, fields: Fields) -> bool:
         """Makes one try of a report about a delivery. Returns False if its lease is lost."""
+        # A slow broker must not hold up the reports to others, or their jobs would stall.
+        handle, broker = message["receiptHandle"], message.get("delivery", "").rsplit(":", 3)[0]
         with contextlib.suppress(Rejected):
-            await self._submit(kind, encode({"receiptHandle": handle, **fields}))
+            await self._submit(kind, encode({"receiptHandle": handle, **fields}), broker)
             return True
         # Only the status of a single call tells a late report from an invalid one.
         try:
@@ -288,7 +292,7 @@ class AsyncChannel(Channel):
         self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], Channel]
     ) -> None:
         super().__init__(queue, transport, find)
-        self._batchers: dict[Operation, Batcher] = {}
+        self._batchers: dict[tuple[Operation, str], Batcher] = {}
         self._watcher = Watcher(lambda ids: self.repeat(lambda: self._poll(ids, math.inf)))
         self._single_calls = asyncio.Semaphore(SINGLE_CALLS_AT_ONCE)
         self._lines: WeakValueDictionary[str, Line] = WeakValueDictionary()
@@ -304,10 +308,12 @@ class AsyncChannel(Channel):
             line.moved_at = time.monotonic()
             return id
 
-    def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
-        if operation not in self._batchers:
-            self._batchers[operation] = Batcher(functools.partial(self._batch, operation))
-        return self._batchers[operation].submit(entry)
+    def _submit(self, operation: Operation, entry: bytes, lane: str = "") -> Awaitable[Fields]:
+        if (operation, lane) not in self._batchers:
+            call = functools.partial(self._batch, operation)
+            patience_s = OUTCOME_PATIENCE_S if operation in ("ack", "nack") else None
+            self._batchers[operation, lane] = Batcher(call, patience_s)
+        return self._batchers[operation, lane].submit(entry)
 
     async def wait(self, id: str, timeout: float) -> Fields | None:
         if timeout == math.inf:
@@ -331,9 +337,9 @@ class BlockingChannel(Channel):
         super().__init__(queue, transport, find)
         self._in_flight: dict[str, threading.Lock] = defaultdict(threading.Lock)
 
-    async def _submit(self, operation: Operation, entry: bytes) -> Fields:
+    async def _submit(self, operation: Operation, entry: bytes, lane: str = "") -> Fields:
         if not (lock := self._begin(operation)):
-            return self._share(lambda twin: twin._submit(operation, entry))
+            return self._share(lambda twin: twin._submit(operation, entry, lane))
         try:
             return unwrap((await self._batch(operation, [entry]))[0])
         finally:

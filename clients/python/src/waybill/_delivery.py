@@ -32,8 +32,8 @@ class Delivery:
         channel = self.channel.twin(is_blocking)
 
         async def call() -> bool:
-            handle, fields = self.message["receiptHandle"], {"checkpoint": self.checkpoint.text()}
-            return not self.is_over and await channel.report("extend", handle, fields)
+            fields = {"checkpoint": self.checkpoint.text()}
+            return not self.is_over and await channel.report("extend", self.message, fields)
 
         return await channel.repeat(call)
 
@@ -68,6 +68,5 @@ class Delivery:
         while self._has_news:
             self._has_news = False
             with contextlib.suppress(Error):
-                handle = self.message["receiptHandle"]
-                await self.channel.report("extend", handle, {"progress": self._progress})
+                await self.channel.report("extend", self.message, {"progress": self._progress})
             await asyncio.sleep(PROGRESS_INTERVAL_S)
