@@ -39,6 +39,9 @@ pub(crate) async fn settle(sim: &Sim) {
     let from = sim.now().max(sim.audit().repeats_time_until());
     let from = from + sim.audit().pause_ms(0);
     let end = from + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
+    // Every message may have waited for that lease, and then follows at its group's rate.
+    let messages = i64::try_from(plan.messages).unwrap_or(0);
+    let end = end + plan.limits.max_rate.map_or(0, |rate| messages * 1_000 / i64::from(rate));
     loop {
         let unfinished = sim.audit().unfinished(&GROUPS);
         if unfinished.is_empty() || !sim.audit().violations().is_empty() {

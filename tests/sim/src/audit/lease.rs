@@ -54,7 +54,7 @@ pub struct MessageHistory {
     /// Pop times for which an ack reached the broker.
     ack_asked: Vec<i64>,
     /// Pop times of the deliveries that the limit on work may have ended. Their acks still count.
-    outlived: Vec<i64>,
+    pub(super) outlived: Vec<i64>,
     /// The number of deliveries, whether or not they counted as attempts.
     pub deliveries: i32,
     /// Whether the holder of an earlier delivery may have counted as dead.

@@ -118,9 +118,16 @@ impl Audit {
         let occupied = self.spans.iter().filter(|span| {
             let is_known = span.settled_by.as_ref() == Some(&receive.sidecar);
             let late_ms = if is_known { 0 } else { RECOUNT_MS };
-            span.ended >= since - late_ms && span.holder.as_deref() == Some(client)
+            span.holder.as_deref() == Some(client)
+                && (span.ended >= since - late_ms || self.keeps_slot_after_timeout(span))
         });
         occupied.count() >= slots
+    }
+
+    /// A job that has timed out keeps its slot until a sidecar gets its outcome.
+    fn keeps_slot_after_timeout(&self, span: &LeaseSpan) -> bool {
+        let history = &self.histories[&(span.location.clone(), span.group.clone())];
+        span.settled_by.is_none() && history.outlived.contains(&span.pop_time)
     }
 
     /// Returns the most leases that a group, or one of its tenants, had from `since` on.

@@ -1,5 +1,7 @@
 //! Checks the guarantees that have a time limit.
 
+use waybill_protocol::internal::EXTRA_WAIT_MS_MAX;
+
 use super::client::ClientDelivery;
 use super::lease::{Delivery, Nack};
 use super::{Audit, MessageLocation, Promise};
@@ -66,7 +68,10 @@ impl Audit {
     ///
     /// TCP never does that, so a sidecar notices only when the poll times out.
     pub fn poll_lost(&mut self, poll_ms: i64) {
-        self.lost_poll_until = self.lost_poll_until.max(self.now + poll_ms + POLL_RETRY_MS);
+        // The timeout is longer if the broker's last response has reported a slow disk.
+        let extra_ms = if self.disk_was_slow(0) { i64::from(EXTRA_WAIT_MS_MAX) } else { 0 };
+        let retry_at = self.now + poll_ms + extra_ms + POLL_RETRY_MS;
+        self.lost_poll_until = self.lost_poll_until.max(retry_at);
     }
 
     /// Records that a consumer waits for messages.
