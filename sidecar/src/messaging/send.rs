@@ -60,7 +60,8 @@ impl Messaging {
                 .retain(|name, _| name != job::CHECKPOINT && name != job::DELIVERY);
         }
         if messages.iter().any(|message| message.due_ms.is_some()) {
-            let allowed = Box::pin(self.allow_long_delays(&mut messages)).await;
+            let allowed =
+                Box::pin(self.allow_long_delays(&mut messages, self.clock.now_ms())).await;
             allowed.map_err(|problem| self.refuse(&messages, problem))?;
         }
         let is_once = messages.first().is_some_and(|message| message.is_once);

@@ -36,7 +36,7 @@ impl Messaging {
         let called_ms = self.clock.now_ms();
         let admitted = self.admit_list(caller, topic, messages.len()).await;
         admitted.inspect_err(|problem| self.count_refusal(topic, problem))?;
-        self.allow_long_delays(&mut messages).await?;
+        self.allow_long_delays(&mut messages, called_ms).await?;
         let mut results = if is_one_lane(&messages) {
             let lane = messages.into_iter().enumerate().collect();
             self.send_lane(caller, lane, called_ms, &mut None).await

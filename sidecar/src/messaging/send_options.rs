@@ -32,11 +32,14 @@ impl Messaging {
     }
 
     /// Lifts the limit on the delays of messages that go to a job queue.
+    ///
+    /// `now_ms` must be no later than the time with which the messages are validated.
     pub(super) async fn allow_long_delays(
         &self,
         messages: &mut [NewMessage],
+        now_ms: i64,
     ) -> Result<(), Problem> {
-        let (now_ms, max_ms) = (self.clock.now_ms(), self.config.get().max_delay_time_ms);
+        let max_ms = self.config.get().max_delay_time_ms;
         let first = messages.iter().find(|it| it.is_due_after(now_ms, max_ms));
         let Some(topic) = first.and_then(|it| rules::topic(&it.topic).ok()) else { return Ok(()) };
         let is_queue = match self.messages.topic_config(topic).await {

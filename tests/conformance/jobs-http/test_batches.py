@@ -3,13 +3,14 @@
 import contextlib
 import signal
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from caller import Cluster, Queue, codes
 from harness.waiting import until
-from test_queues import FIRST_USE, JobQueue, repeats
+from test_queues import DAY_MS, FIRST_USE, JobQueue, repeats
 
 
 @pytest.fixture(scope="module")
@@ -44,6 +45,16 @@ def test_a_delay_outlasts_the_requests_before_it(cluster: Cluster, copies: int) 
     first = [ordered("original", "j", uniqueKey="u"), ordered("repeat", uniqueKey="u")][:copies]
     results = queue.send_list(first + [ordered("x", delayMs=1000)] * 20)
     assert any("recallHandle" in result for result in results[10:]), results
+
+
+def test_a_delay_of_just_over_a_day_is_accepted(cluster: Cluster) -> None:
+    """It falls below the limit of plain topics while a new sidecar looks up the queue."""
+    queue, broker = JobQueue(cluster, "tomorrow"), cluster.brokers[0].server.process
+    queue.sidecar = cluster.add_sidecar()
+    broker.send_signal(signal.SIGSTOP)
+    threading.Timer(0.8, broker.send_signal, [signal.SIGCONT]).start()
+    due_ms = round(time.time() * 1000) + DAY_MS + 400
+    assert codes(queue.send_list([{"body": "x", "deliverAt": due_ms}])) == ["OK"]
 
 
 def test_a_failure_stops_only_its_order_key(cluster: Cluster) -> None:
