@@ -206,3 +206,16 @@ def test_kills(cluster: Cluster) -> None:
     assert queue.status(name)["checkpoint"] == "second"
     queue.report("ack", job, result="done")
     assert queue.status(name)["result"] == "done"
+
+
+def test_an_outage_does_not_lengthen_the_lease_that_progress_renews(cluster: Cluster) -> None:
+    queue = Queue(cluster, "outage")
+    name = queue.send()
+    (job,) = queue.receive(invisibleMs=60_000)
+    cluster.brokers[0].server.kill()
+    time.sleep(3)
+    cluster.brokers[0].server.start()
+    status = f"/v1/{queue.group}/jobs/{name}"
+    until("the broker answers", lambda: fetch(queue.sidecar.address, status)[0] == 200)
+    until_ms = queue.report("extend", job, progress={})["invisibleUntil"]
+    assert 58_000 < until_ms - time.time() * 1000 < 62_000

@@ -117,7 +117,7 @@ impl Settler {
                     effects.push(edit.fail(delivery, letter));
                 }
                 Outcome::Report(statement) => effects.push(edit.report(statement)),
-                Outcome::Hold(delivery) => effects.push(edit.hold(delivery)),
+                Outcome::Hold(delivery, handle_ms) => effects.push(edit.hold(delivery, handle_ms)),
                 Outcome::Force { job, message, end } => effects.push(edit.force(job, message, end)),
                 Outcome::Transferred(delivery) => effects.push(edit.hand_over(delivery)),
                 Outcome::Exhausted(source) => {

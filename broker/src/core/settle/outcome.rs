@@ -21,8 +21,9 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
     /// The worker says what becomes of the delivery, with facts about the job.
     Report(&'a Statement<'a>),
-    /// The worker has a report that must wait for space, and keeps the job meanwhile.
-    Hold(DeliveryRef),
+    /// The worker has a report that must wait for space, and keeps the job meanwhile. The
+    /// number is that of [`Statement::handle_ms`].
+    Hold(DeliveryRef, Option<i64>),
     /// The job is finished for the group. Its dead letter and its result need the message.
     Force { job: Job, message: Option<&'a Match>, end: ForcedEnd },
     /// Another broker has stored the message.
@@ -46,6 +47,8 @@ pub(in crate::core) struct Statement<'a> {
     pub(super) report: &'a Report,
     /// The job's message, if a dead letter or a result needs it.
     pub(super) message: Option<Match>,
+    /// The most that the worker can have chosen as the length of its lease, if that is known.
+    pub(super) handle_ms: Option<i64>,
 }
 
 /// The effect of a request on one lease.

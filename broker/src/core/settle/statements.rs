@@ -19,7 +19,7 @@ use crate::rows::note::{JobNote, NOTES, NotedProgress};
 
 impl Edit<'_> {
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
-        let Statement { delivery, report, ref message } = *statement;
+        let Statement { delivery, report, ref message, handle_ms } = *statement;
         if self.is_put_off(delivery) {
             return if report.outcome.ends_delivery() {
                 Effect::AlreadyDone
@@ -43,7 +43,7 @@ impl Edit<'_> {
                 DeadLetter { payload, position, cause, result: body, ..DeadLetter::default() },
             )
         } else {
-            self.go_on(delivery, report)
+            self.go_on(delivery, report, handle_ms)
         };
         if let (Effect::Ended | Effect::Changed { .. }, Some(lease)) = (effect, lease) {
             self.note(delivery, &lease, report);
@@ -54,17 +54,21 @@ impl Edit<'_> {
 
     /// Renews the lease of a worker that has to repeat a report. A sidecar renews the other leases.
     #[cold]
-    pub(super) fn hold(&mut self, delivery: DeliveryRef) -> Effect {
+    pub(super) fn hold(&mut self, delivery: DeliveryRef, handle_ms: Option<i64>) -> Effect {
         if self.is_put_off(delivery) {
             return Effect::Expired;
         }
-        let effect = self.go_on(delivery, &Report::default());
+        let effect = self.go_on(delivery, &Report::default(), handle_ms);
         let lease = self.ledger.get(delivery.queue, delivery.offset).copied();
         let (Effect::Changed { .. }, Some(lease)) = (effect, lease) else { return effect };
         // A row for each retry would use up the space that is kept for acks.
-        let length_ms = self.chosen_length_ms(delivery, &lease);
+        let length_ms = self.chosen_length_ms(delivery, &lease, handle_ms);
         let is_due = 2 * (lease.deadline_ms() - self.now_ms) < length_ms;
-        if lease.client_chose_duration && is_due { self.renew(delivery, &lease) } else { effect }
+        if lease.client_chose_duration && is_due {
+            self.renew(delivery, &lease, length_ms)
+        } else {
+            effect
+        }
     }
 
     /// Lets a reported success overtake later deliveries where no note lists the earlier ones.
@@ -270,7 +274,7 @@ impl Edit<'_> {
     }
 
     /// Applies an outcome that leaves the job unfinished.
-    fn go_on(&mut self, delivery: DeliveryRef, report: &Report) -> Effect {
+    fn go_on(&mut self, delivery: DeliveryRef, report: &Report, handle_ms: Option<i64>) -> Effect {
         let DeliveryRef { queue, offset, pop_time_ms } = delivery;
         let Some(lease) = self.ledger.get(queue, offset).copied() else {
             let has_passed = self.ledger.next(queue).is_some_and(|next| offset < next);
@@ -282,7 +286,8 @@ impl Edit<'_> {
         let (event, delay_ms) = match report.outcome {
             JobOutcome::Extend { invisible_ms } => return self.extend(delivery, invisible_ms),
             JobOutcome::Continue if lease.client_chose_duration && shows_work(report) => {
-                return self.renew(delivery, &lease);
+                let length_ms = self.chosen_length_ms(delivery, &lease, handle_ms);
+                return self.renew(delivery, &lease, length_ms);
             }
             JobOutcome::Retry { delay_ms } => (LeaseEvent::Fail, delay_ms),
             JobOutcome::Snooze { delay_ms } => (LeaseEvent::Snooze, delay_ms),
@@ -293,30 +298,37 @@ impl Edit<'_> {
         self.change(LeaseChange::new(delivery, delay_ms.unwrap_or_else(of_group), event))
     }
 
-    /// Gives a lease a new length from now, and notes that length, which its row does not keep.
+    /// Gives a lease a new length from now.
     fn extend(&mut self, delivery: DeliveryRef, length_ms: i64) -> Effect {
-        let Self { settler, group_topic: of, .. } = *self;
         let granted_ms = self.with_write_time(length_ms);
         let effect = self.change(LeaseChange::new(delivery, granted_ms, LeaseEvent::Heartbeat));
         if matches!(effect, Effect::Changed { .. }) {
-            let job = (delivery.queue, delivery.offset);
-            of.notes.update(&settler.state.store, job, &mut self.ends().rows, |note| {
-                note.lease_length = Some((delivery.pop_time_ms, length_ms));
-            });
+            self.note_length(delivery, length_ms);
         }
         effect
     }
 
     /// Renews a lease by the length that its worker has chosen, unless it lasts longer anyway.
-    fn renew(&mut self, delivery: DeliveryRef, lease: &Lease) -> Effect {
-        let length_ms = self.chosen_length_ms(delivery, lease);
-        if lease.is_leased(self.now_ms)
-            && self.with_write_time(length_ms) <= lease.deadline_ms() - self.now_ms
+    fn renew(&mut self, delivery: DeliveryRef, lease: &Lease, length_ms: i64) -> Effect {
+        if !lease.is_leased(self.now_ms)
+            || self.with_write_time(length_ms) > lease.deadline_ms() - self.now_ms
         {
-            let pop_time_ms = delivery.pop_time_ms;
-            return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms };
+            return self.extend(delivery, length_ms);
         }
-        self.extend(delivery, length_ms)
+        if lease.changed_by != ChangedBy::Extension {
+            // The worker's next handle has the longer time too.
+            self.note_length(delivery, length_ms);
+        }
+        Effect::Changed { pop_time_ms: delivery.pop_time_ms, invisible_ms: lease.invisible_ms }
+    }
+
+    /// Notes the chosen length of a lease, which its row does not keep.
+    fn note_length(&mut self, delivery: DeliveryRef, length_ms: i64) {
+        let Self { settler, group_topic: of, .. } = *self;
+        let job = (delivery.queue, delivery.offset);
+        of.notes.update(&settler.state.store, job, &mut self.ends().rows, |note| {
+            note.lease_length = Some((delivery.pop_time_ms, length_ms));
+        });
     }
 
     /// A worker counts from the answer, which a slow disk delays. A short lease stays short.
@@ -324,13 +336,18 @@ impl Edit<'_> {
         length_ms.saturating_add(length_ms.min(self.settler.extra_wait_ms().unwrap_or(0).into()))
     }
 
-    fn chosen_length_ms(&self, delivery: DeliveryRef, lease: &Lease) -> i64 {
+    fn chosen_length_ms(
+        &self,
+        delivery: DeliveryRef,
+        lease: &Lease,
+        handle_ms: Option<i64>,
+    ) -> i64 {
         let DeliveryRef { queue, offset, pop_time_ms } = delivery;
         match self.group_topic.notes.get(&self.settler.state.store, (queue, offset)).lease_length {
             Some((pop, length_ms)) if pop == pop_time_ms => length_ms,
             // A consumer that extends with RocketMQ's own request goes on doing so.
             _ if lease.changed_by == ChangedBy::Extension => lease.deadline_ms() - self.now_ms,
-            _ => lease.invisible_ms,
+            _ => lease.invisible_ms.min(handle_ms.unwrap_or(i64::MAX)),
         }
     }
 

@@ -10,7 +10,7 @@ mod leases;
 mod names;
 mod oldest;
 mod order;
-mod outages;
+pub(crate) mod outages;
 mod polls;
 mod rates;
 mod redrive;

@@ -42,7 +42,7 @@ async fn begin(rig: &Rig, ms: i64) -> Got {
 }
 
 /// Stops the broker, cleanly or not, and starts it again `ms` later.
-fn restart(rig: Rig, is_clean: bool, ms: i64) -> Rig {
+pub(crate) fn restart(rig: Rig, is_clean: bool, ms: i64) -> Rig {
     if is_clean {
         rig.broker.close();
     }

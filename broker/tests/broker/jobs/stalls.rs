@@ -1,6 +1,7 @@
 //! Reports keep a job with its worker, and their absence ends the attempt.
 
 use waybill_protocol::group_settings::STALL_TIMEOUT;
+use waybill_protocol::internal::jobs::HANDLE_MS;
 use waybill_protocol::internal::members::{MemberList, MemberReport, SidecarReport};
 use waybill_protocol::job::Progress;
 use waybill_protocol::remoting::{NAMED_BY_CLIENT, VouchBody, VouchRequest};
@@ -131,6 +132,27 @@ async fn a_report_renews_a_pollers_lease_by_its_length_until_it_has_ended() {
     rig.clock.advance(60 * MINUTE);
     assert_eq!(try_report(&rig, &got, checkpoint("2")).await.code, response::NO_MESSAGE);
     assert_eq!(status(&rig, "a").await.checkpoint.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn an_outage_does_not_change_the_length_by_which_a_report_renews() {
+    // After an outage, a short lease lasts longer than its length, so the first report keeps it.
+    for length_ms in [MINUTE, 3_000] {
+        let rig = rig(&[], &["a"]).await;
+        let mut got = receive(&rig, POLLER, length_ms).await.remove(0);
+        let rig = crate::delivery::outages::restart(rig, true, 60 * MINUTE);
+        let mut left_ms = Vec::new();
+        for _ in 0..3 {
+            rig.clock.advance(2_000);
+            let mut request = reports([(&got, progress())]);
+            request.ext.set_number(HANDLE_MS, got.handle.invisible_time);
+            let answer = rig.ok(request).await.json::<ReportAnswers>().unwrap().entries.remove(0);
+            got.handle.invisible_time = answer.invisible_time.unwrap();
+            left_ms.push(answer.until.unwrap() - rig.clock_now());
+        }
+        assert_eq!(left_ms[0] > length_ms, length_ms < MINUTE, "{left_ms:?}");
+        assert_eq!(left_ms[1..], [length_ms; 2]);
+    }
 }
 
 #[tokio::test]
