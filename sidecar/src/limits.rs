@@ -28,6 +28,8 @@ pub const TRIGGER_BYTES: usize = 64 << 10;
 pub const SCALER_CALLS: usize = 2_048;
 /// The time for a broker to count a group's jobs.
 pub const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A call stops waiting for a slow disk this long before its client's deadline.
+pub const RESPONSE_TIME: Duration = Duration::from_millis(500);
 
 /// Longest client id.
 pub const CLIENT_ID_BYTES: usize = 255;

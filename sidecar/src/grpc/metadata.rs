@@ -98,7 +98,9 @@ impl GrpcCaller {
             headers.authorization.as_deref(),
             headers.date_time.as_deref(),
         )?;
-        Self::read(&headers, identity, link)
+        let mut read = Self::read(&headers, identity, link)?;
+        read.caller.answer_by = read.deadline.and_then(|deadline| context.answer_by(deadline));
+        Ok(read)
     }
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.

@@ -67,13 +67,15 @@ impl MessagingService {
                     let (caller, mut request, _memory) = self.read(call).await?;
                     let began = Instant::now();
                     let result = match self.enter(caller, Caller::$admit, &mut request) {
-                        Ok((caller, _permit)) => $answer(&self.context, &caller, request).await,
+                        Ok((caller, _permit)) => {
+                            caller.in_time($answer(&self.context, &caller, request)).await
+                        }
                         Err(problem) => Err(problem),
                     };
                     self.finish($method, began, result)
                 })
             };
-            // The core admits these calls itself.
+            // The core admits these calls itself, and ends them in time.
             ($method:literal, $answer:path) => {
                 call::respond(|| async move {
                     let (caller, mut request, _memory) = self.read(call).await?;

@@ -44,6 +44,7 @@ impl Call<'_> {
             client_id: String::new(),
             identity: self.identity.clone(),
             link: Arc::clone(self.link),
+            answer_by: None,
         }
     }
 

@@ -1,9 +1,14 @@
 //! Who makes a call, and whether they may.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt as _, future::Either};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Messaging, Problem, permissions, rules};
 use crate::access::{CallerIdentity, Need, Operation, Origin};
+use crate::backend::BackendError;
 use crate::clients::Profile;
 use crate::limits;
 use crate::link::Link;
@@ -17,6 +22,8 @@ pub struct Caller {
     pub(crate) identity: CallerIdentity,
     /// The connection that the call came over.
     pub(crate) link: Arc<Link>,
+    /// When the call stops waiting for a slow disk; see [`Messaging::answer_by`].
+    pub(crate) answer_by: Option<Instant>,
 }
 
 impl Caller {
@@ -35,7 +42,18 @@ impl Caller {
         if client_id.len() > limits::CLIENT_ID_BYTES {
             return Err(Problem::ClientIdTooLong);
         }
-        Ok(Self { client_id: client_id.to_owned(), identity, link })
+        Ok(Self { client_id: client_id.to_owned(), identity, link, answer_by: None })
+    }
+
+    /// Makes `work` time out while the client still waits for the response. It may take effect.
+    pub(crate) fn in_time<T, E: From<BackendError>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let Some(end) = self.answer_by else { return Either::Left(work) };
+        // Boxed, so that the future of a usual call stays small.
+        let limited = Box::pin(timeout_at(end, work));
+        Either::Right(limited.map(|it| it.unwrap_or_else(|_| Err(BackendError::Timeout.into()))))
     }
 }
 
@@ -70,6 +88,16 @@ impl<'a> Subscription<'a> {
 }
 
 impl Messaging {
+    /// Returns when a call that begins now must stop waiting for a slow disk, or `None` if none is
+    /// slow. A client that gives up after `deadline` would otherwise never learn the cause.
+    pub(crate) fn answer_by(&self, deadline: Duration) -> Option<Instant> {
+        if self.messages.extra_wait().is_zero() {
+            return None;
+        }
+        let wait = deadline.saturating_sub(limits::RESPONSE_TIME).max(self.broker_timeout());
+        Instant::now().checked_add(wait)
+    }
+
     /// Checks the signature in `authorization`, which covers `date_time`.
     ///
     /// # Errors

@@ -93,11 +93,12 @@ impl Messaging {
         for request in requests {
             let batch = messages.iter_mut().skip(results.len()).take(request.messages.len());
             let answer = if is_once {
-                Box::pin(async move { self.messages.store(&request, true).await }).await
+                let store = async move { self.messages.store(&request, true).await };
+                caller.in_time(Box::pin(store)).await
             } else if one_by_one {
-                self.messages.send(request).await
+                caller.in_time(self.messages.send(request)).await
             } else {
-                self.messages.send_plain(request).await
+                caller.in_time(self.messages.send_plain(request)).await
             };
             results.extend(batch.enumerate().map(|(at, message)| match &answer {
                 Ok(result) => sent_message(result, at, message),

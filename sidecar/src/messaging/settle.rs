@@ -132,9 +132,10 @@ impl Messaging {
             return Ok(call.ack_together(handles).await);
         }
         // Each has its own delay, and two changes of one lease wait for each other.
+        let settle = |handle| caller.in_time(call.settle_alone(handle));
         match handles {
-            [handle] => Ok(vec![Box::pin(call.settle_alone(handle)).await]),
-            _ => Ok(join_all(handles.iter().map(|handle| call.settle_alone(handle))).await),
+            [handle] => Ok(vec![Box::pin(settle(handle)).await]),
+            _ => Ok(join_all(handles.iter().copied().map(settle)).await),
         }
     }
 
@@ -382,7 +383,15 @@ impl<'a> SettleCall<'a> {
                 return join_all(leases.into_iter().map(|it| self.forward(it, message_id))).await;
             }
         };
-        self.core.messages.update_leases(leases, request).await
+        if self.caller.answer_by.is_none() {
+            return self.core.messages.update_leases(leases, request).await;
+        }
+        // Each waits alone, so that those at quick brokers get their results, and every ticket one.
+        let update = |lease| async move {
+            let mut results = self.core.messages.update_leases(vec![lease], request).await;
+            results.pop().unwrap_or(Err(BackendError::Timeout))
+        };
+        Box::pin(join_all(leases.into_iter().map(|it| self.caller.in_time(update(it))))).await
     }
 
     async fn forward(&self, lease: LeaseRef, message_id: &str) -> LeaseResult {

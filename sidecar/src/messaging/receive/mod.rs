@@ -18,7 +18,7 @@ mod terms;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use waybill_protocol::internal::POP_BATCH_SIZE_MAX;
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::parent_of;
@@ -153,7 +153,11 @@ impl Messaging {
         let poll_ms = receive.wait_ms.min(longest_ms).max(0);
         let wait = Duration::from_millis(poll_ms.unsigned_abs());
         // Clients give up soon after a long wait, which leaves time for a slow disk by itself.
-        let extra_wait = self.messages.extra_wait().saturating_sub(wait);
+        let mut extra_wait = self.messages.extra_wait().saturating_sub(wait);
+        if let Some(end) = caller.answer_by {
+            let left = end.saturating_duration_since(Instant::now());
+            extra_wait = extra_wait.min(left.saturating_sub(wait + self.broker_timeout()));
+        }
         let deadline = Deadline::new(wait, self.broker_timeout() + extra_wait);
         let alive = self.sessions.waiting_call(&caller.client_id);
 

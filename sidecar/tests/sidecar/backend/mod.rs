@@ -14,7 +14,7 @@ mod routes;
 pub(crate) mod scripted;
 mod send_batches;
 mod serve;
-mod service;
+pub(crate) mod service;
 mod slow_disk;
 mod switches;
 mod tls;

@@ -3,7 +3,7 @@
 mod access;
 mod apache_answers;
 mod bodies;
-mod common;
+pub(crate) mod common;
 mod framing;
 mod garbage;
 mod leases;
