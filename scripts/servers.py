@@ -91,8 +91,8 @@ def patient(folder, settings=None):
 
 
 def configuration(file, settings):
-    """Writes a program's configuration file; the file."""
-    file.write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))
+    """Writes a program's configuration file, without the keys that are None; the file."""
+    file.write_text("".join(f"{key}: {value}\n" for key, value in settings.items() if value is not None))
     return file
 
 

@@ -294,7 +294,7 @@ impl App {
             background.spawn(self.messages.clone().report_wrong_keys(calls_stop.clone()));
         }
         background.spawn(self.access.clone().watch(rest_stop.clone()));
-        let following = follow_brokers(readiness.clone(), self.messages, self.access);
+        let following = follow_brokers(readiness.clone(), self.messages.clone(), self.access);
         background.spawn(rest_stop.clone().run_until_cancelled_owned(following).map(drop));
         if let Some(listener) = listeners.admin {
             background.spawn(admin.serve(listener, rest_stop.clone()));
@@ -313,7 +313,11 @@ impl App {
         self.draining.cancel();
         let grace = Duration::from_secs(config.get().grpc_shutdown_time_seconds.unsigned_abs());
         let deadline = Instant::now() + grace;
-        receipts.wait_for_clients(grace * 3 / 4).await;
+        let for_clients = grace * 3 / 4;
+        // The last quarter is too short for a slow disk. Its calls time out, and are not cut off.
+        let hurry = sleep(for_clients).map(move |()| self.messages.end_extra_waits());
+        background.spawn(rest_stop.clone().run_until_cancelled_owned(hurry).map(drop));
+        receipts.wait_for_clients(for_clients).await;
         let restarts = self.shares_pod && self.sessions.has_connected_consumer();
         calls_stop.cancel();
         let finished = timeout_at(deadline, &mut server).await.is_ok();

@@ -136,3 +136,24 @@ def test_an_outcome_does_not_time_out_behind_an_earlier_one(cluster):
         run.result(120)
     # A late success undoes a timeout, so only the log would show one.
     assert "limit_ms=5000" not in cluster.sidecar.log.read_text()
+
+
+@pytest.mark.parametrize("cluster", [1], indirect=True)
+def test_a_busy_sidecar_stops_cleanly(cluster):
+    queue, saves = strict_queue(cluster), []
+
+    @queue.job
+    async def save(job):
+        while True:
+            await job.asave(len(saves))
+            saves.append(job)
+
+    for _ in range(4):
+        save.send()
+    cluster.work(queue, 4)
+    until("all begin", lambda: len({job.id for job in saves}) == 4)
+    set_sync_ms(cluster, 6000)
+    time.sleep(20)
+    cluster.sidecar.stop()
+    set_sync_ms(cluster, 0)
+    assert "calls_finished=true" in cluster.sidecar.log.read_text()

@@ -85,7 +85,10 @@ impl MessageService {
         // A limit that the user has chosen is exact.
         let (live, default_ms) =
             (Arc::clone(&config), Config::default().backend_request_timeout_ms);
-        let is_default = move || live.get().backend_request_timeout_ms == default_ms;
+        let is_default = move || {
+            let now = live.get();
+            !now.sets_request_timeout && now.backend_request_timeout_ms == default_ms
+        };
         let transport = Arc::new(PatientTransport::new(transport, is_default));
         let inner = Inner {
             routes: Routes::new(transport.clone(), Arc::clone(&config), metrics.clone()),
@@ -246,6 +249,11 @@ impl MessageService {
     /// allow for it.
     pub(crate) fn extra_wait(&self) -> Duration {
         self.inner.transport.longest_extra_wait()
+    }
+
+    /// Stops waiting for slow disks, for good. Requests in flight end with their usual timeouts.
+    pub(crate) fn end_extra_waits(&self) {
+        self.inner.transport.end_extra_waits();
     }
 
     /// Like [`Self::extra_wait`], for one broker.

@@ -27,7 +27,7 @@ STARTS = ("producer", "consumer", "push")
 # No check takes longer, seconds.
 LIMIT_S = 150
 # How sidecars wait for brokers by default: for checks in which a broker stands still on purpose.
-BRISK = {"backendRequestTimeoutMillis": 2_000}
+BRISK = {"backendRequestTimeoutMillis": None}
 QUEUES = 4
 
 

@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
+use tokio_util::sync::CancellationToken;
 use waybill_protocol::internal::{EXTRA_WAIT_MS, EXTRA_WAIT_MS_MAX};
-use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::{Command, codes::own};
 
 use super::client::probe;
 use super::{OnRequest, Transport, TransportError};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const EXTRA_WAIT_MAX: Duration = Duration::from_millis(EXTRA_WAIT_MS_MAX as u64);
 /// The extra wait for writes of two seconds.
 const LONG_WAIT: Duration = Duration::from_secs(4);
 /// Bounds the memory for slow brokers that have left without a failed call.
@@ -33,6 +35,8 @@ struct Shared {
     extra_waits: RwLock<BTreeMap<String, Duration>>,
     /// The addresses with a probe in flight.
     probing: Mutex<BTreeSet<String>>,
+    /// Cancelled by [`PatientTransport::end_extra_waits`].
+    ended: CancellationToken,
 }
 
 impl PatientTransport {
@@ -46,7 +50,13 @@ impl PatientTransport {
             is_enabled: Box::new(is_enabled),
             extra_waits: RwLock::default(),
             probing: Mutex::default(),
+            ended: CancellationToken::new(),
         }))
+    }
+
+    /// Returns to the plain timeouts for good, also for the calls in flight.
+    pub fn end_extra_waits(&self) {
+        self.0.ended.cancel();
     }
 
     /// Returns the extra wait of the slowest broker, for deadlines that enclose several calls.
@@ -72,7 +82,30 @@ impl PatientTransport {
     }
 
     fn if_enabled(&self, extra_wait: Option<&Duration>) -> Option<Duration> {
-        extra_wait.copied().filter(|_| (self.0.is_enabled)())
+        extra_wait.copied().filter(|_| (self.0.is_enabled)() && !self.0.ended.is_cancelled())
+    }
+
+    fn extra_wait_for(&self, address: &str, request: &Command) -> Duration {
+        if request.code != own::SEND_ONCE {
+            return self.extra_wait(address);
+        }
+        // Before its own write, it waits for the pending writes of every broker.
+        (self.longest_extra_wait() + self.extra_wait(address)).min(EXTRA_WAIT_MAX)
+    }
+
+    async fn call_slow_broker(
+        &self,
+        address: &str,
+        request: Command,
+        (timeout, extra_wait): (Duration, Duration),
+    ) -> Result<Command, TransportError> {
+        let cut_short =
+            async { tokio::join!(tokio::time::sleep(timeout), self.0.ended.cancelled()) };
+        tokio::select! {
+            biased;
+            result = self.0.inner.call(address, request, timeout.saturating_add(extra_wait)) => result,
+            _ = cut_short => Err(TransportError::Timeout),
+        }
     }
 
     /// Records what a broker asks for. Without a response, it asks for nothing.
@@ -84,7 +117,7 @@ impl PatientTransport {
                 if waits.len() >= SLOW_BROKERS_MAX {
                     waits.clear();
                 }
-                let wait = Duration::from_millis(ms.min(EXTRA_WAIT_MS_MAX).into());
+                let wait = Duration::from_millis(ms.into()).min(EXTRA_WAIT_MAX);
                 waits.insert(address.to_owned(), wait);
             }
             None if waits.read().contains_key(address) => _ = waits.write().remove(address),
@@ -113,8 +146,11 @@ impl Transport for PatientTransport {
         request: Command,
         timeout: Duration,
     ) -> Result<Command, TransportError> {
-        let timeout = timeout.saturating_add(self.extra_wait(address));
-        let result = self.0.inner.call(address, request, timeout).await;
+        let call = match self.extra_wait_for(address, &request) {
+            Duration::ZERO => self.0.inner.call(address, request, timeout),
+            extra_wait => Box::pin(self.call_slow_broker(address, request, (timeout, extra_wait))),
+        };
+        let result = call.await;
         match &result {
             Err(TransportError::Timeout) => self.start_probe(address),
             Err(TransportError::Overloaded) => {}

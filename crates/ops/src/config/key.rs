@@ -122,10 +122,12 @@ pub(super) fn to_value(field: &impl Serialize) -> Value {
 
 /// Defines a configuration struct from a table. A row is a doc comment followed by
 /// `field: Type = "nameInFile", default, allowed, "unit", Dynamic or Restart;`.
+///
+/// A flag in braces after the struct's name is no key, but a fact about the current file.
 macro_rules! keys {
     (
         $(#[doc = $about:literal])+
-        pub struct $config:ident;
+        pub struct $config:ident $({ $(#[doc = $flag_doc:literal])+ $flag:ident: bool })?;
         $(
             $(#[doc = $doc:literal])+
             $field:ident: $type:ty =
@@ -137,11 +139,12 @@ macro_rules! keys {
         #[serde(default, deny_unknown_fields)]
         pub struct $config {
             $( $(#[doc = $doc])+ #[serde(rename = $name)] pub $field: $type, )*
+            $( $(#[doc = $flag_doc])+ #[serde(skip)] pub $flag: bool, )?
         }
 
         impl Default for $config {
             fn default() -> Self {
-                Self { $( $field: $default, )* }
+                Self { $( $field: $default, )* $( $flag: false, )? }
             }
         }
 
@@ -173,7 +176,10 @@ macro_rules! keys {
                     $crate::config::Effect::Dynamic => file,
                     $crate::config::Effect::Restart => self,
                 };
-                Self { $( $field: source($crate::config::Effect::$effect).$field.clone(), )* }
+                Self {
+                    $( $field: source($crate::config::Effect::$effect).$field.clone(), )*
+                    $( $flag: file.$flag, )?
+                }
             }
 
             /// Returns the keys that `file` changes and that take effect only after a restart.

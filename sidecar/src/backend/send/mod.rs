@@ -146,11 +146,7 @@ impl MessageService {
         mut command: Command,
     ) -> Result<Result<SendResult, BackendError>, NoResponse> {
         command.ext.set_number(QUEUE_ID, queue.queue_id);
-        let (broker, topic, mut timeout) = (&*queue.broker_name, &*request.topic, request.timeout);
-        if command.code == own::SEND_ONCE {
-            // Before its own write, it waits for the pending writes of every broker.
-            timeout = timeout.saturating_add(self.extra_wait());
-        }
+        let (broker, topic, timeout) = (&*queue.broker_name, &*request.topic, request.timeout);
         let answer = if command.body.len() > SMALL_BYTES {
             Box::pin(self.call_with_large_body((broker, topic), command, timeout, timeout)).await?
         } else {

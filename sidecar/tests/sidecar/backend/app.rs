@@ -1,6 +1,6 @@
 //! Tests the whole sidecar on loopback with real gRPC clients and scripted brokers.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use hyper_util::rt::TokioIo;
@@ -9,6 +9,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::Notify,
     task::JoinHandle,
+    time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -22,13 +23,14 @@ use waybill_protocol::{
         Code, Message, QueryRouteRequest, Resource, SendMessageRequest, SystemProperties,
         messaging_service_client::MessagingServiceClient,
     },
+    internal::{EXTRA_WAIT_MS, EXTRA_WAIT_MS_MAX},
     message::properties,
     remoting::{
         JsonBody, TopicConfig,
         codes::{request, response},
     },
 };
-use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
+use waybill_sidecar::{App, Listeners, ShutdownOutcome, backend::Transport as _, config::Config};
 
 use crate::backend::{
     scripted::{Scripted, cluster, ok, refuse, route},
@@ -235,6 +237,30 @@ async fn the_grace_period_ends_remaining_calls() {
     soon(arrived.notified()).await;
     assert_eq!(running.end().await, ShutdownOutcome::CutShort);
     assert!(soon(sending).await.expect("no panic").is_err(), "the connection is closed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_waits_for_a_slow_disk_times_out_within_the_grace_period() {
+    let arrived = Arc::new(Notify::new());
+    let hanging = broker(Some(Arc::default()), Arc::clone(&arrived));
+    let slow = Scripted::waiting(move |address, command| {
+        let hanging = Arc::clone(&hanging);
+        async move {
+            let mut answer = hanging.call(&address, command, Duration::MAX).await?;
+            answer.ext.set_number(EXTRA_WAIT_MS, EXTRA_WAIT_MS_MAX);
+            Ok(answer)
+        }
+        .boxed()
+    });
+    let running = start(slow, |config| config.grpc_shutdown_time_seconds = 7).await;
+    let mut client = plaintext(running.grpc).await;
+    let sending = tokio::spawn(async move { client.send_message(send_message()).await });
+    soon(arrived.notified()).await;
+    let began = Instant::now();
+    assert_eq!(running.end().await, ShutdownOutcome::Clean);
+    assert!(began.elapsed() > Duration::from_secs(5), "it waits as long as the grace allows");
+    let answer = soon(sending).await.expect("no panic").expect("answered").into_inner();
+    assert_eq!(answer.status.map(|status| status.code), Some(Code::ProxyTimeout.into()));
 }
 
 #[tokio::test]

@@ -5,7 +5,12 @@ use std::{sync::Arc, time::Duration};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use waybill_protocol::{internal::EXTRA_WAIT_MS, remoting::codes::request};
+use waybill_net::remoting::{PatientTransport, Transport as _};
+use waybill_protocol::internal::EXTRA_WAIT_MS;
+use waybill_protocol::remoting::{
+    Command,
+    codes::{own, request},
+};
 use waybill_sidecar::backend::{BackendError, MessageService, TransportError};
 
 use super::scripted::{Scripted, ok, route, service, two_brokers};
@@ -21,7 +26,7 @@ fn broker(disk: &Disk) -> Arc<Scripted> {
         async move {
             let mut answer = match command.code {
                 request::GET_ROUTEINFO_BY_TOPIC => return route(&["a"], 1),
-                request::SEND_MESSAGE_V2 => {
+                request::SEND_MESSAGE_V2 | own::SEND_ONCE => {
                     sleep(Duration::from_millis(write_ms)).await;
                     sent(1)
                 }
@@ -59,11 +64,34 @@ async fn a_repeat_waits_for_a_slow_disk_within_a_bound_and_until_it_is_quick_aga
 
 #[tokio::test(start_paused = true)]
 async fn a_configured_timeout_is_exact() {
-    let disk = Disk::new(Mutex::new((1_000, Some(10_000))));
-    let service = service(broker(&disk), |it| it.backend_request_timeout_ms = 2_001).service;
-    assert_eq!(send(&service).await, Ok(1));
-    disk.lock().0 = 5_000;
-    assert_eq!(send(&service).await, Err(2));
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("sidecar.yaml");
+    for (line, expected) in [
+        ("backendRequestTimeoutMillis: 2001", Err(2)),
+        ("backendRequestTimeoutMillis: 2000", Err(2)),
+        ("", Ok(5)),
+    ] {
+        std::fs::write(&file, format!("namesrvAddr: ns:9876\n{line}\n")).expect("a file");
+        let config = waybill_ops::config::read(&file).expect("a valid file");
+        let disk = Disk::new(Mutex::new((1_000, Some(10_000))));
+        let service = service(broker(&disk), |it| *it = config).service;
+        assert_eq!(send(&service).await, Ok(1));
+        disk.lock().0 = 5_000;
+        assert_eq!(send(&service).await, expected, "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_with_once_waits_for_two_writes_within_the_same_bound() {
+    for (extra_wait_ms, seconds) in [(2_000, 6), (7_000, 9)] {
+        let disk = Disk::new(Mutex::new((60_000, Some(extra_wait_ms))));
+        let transport = PatientTransport::new(broker(&disk), || true);
+        let call = |code| transport.call("a", Command::request(code), Duration::from_secs(2));
+        call(request::HEART_BEAT).await.expect("an answer");
+        let began = Instant::now();
+        assert!(matches!(call(own::SEND_ONCE).await, Err(TransportError::Timeout)));
+        assert_eq!(began.elapsed().as_secs(), seconds);
+    }
 }
 
 #[tokio::test(start_paused = true)]

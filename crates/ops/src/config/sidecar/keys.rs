@@ -64,7 +64,10 @@ const LIMIT: Allowed = Number(-1, i32::MAX as i64);
 
 keys! {
     /// The configuration of a sidecar. Keys that Apache's proxy has keep their names.
-    pub struct Config;
+    pub struct Config {
+        /// Whether the file sets `backendRequestTimeoutMillis`, be it to the default.
+        sets_request_timeout: bool
+    };
 
     /// Name servers or Waybill brokers that supply routes; all are queried. Separate several
     /// `host:port` with `;` or `,`, and put an IPv6 address in brackets.
@@ -305,8 +308,8 @@ keys! {
     /// Time limit for connecting to a broker.
     backend_connect_timeout_ms: i64 =
         "backendConnectTimeoutMillis", 1_500, Number(10, MINUTE), "ms", Restart;
-    /// Time limit for a broker's response, except for long polls. The default grows by up to 7 s
-    /// while a broker's disk is slow; any other value is exact.
+    /// Time limit for a broker's response, except for long polls. A value that you set is exact.
+    /// Without one, the limit grows by up to 7 s while a broker's disk is slow.
     backend_request_timeout_ms: i64 =
         "backendRequestTimeoutMillis", 2 * SECOND, Number(10, 10 * MINUTE), "ms", Dynamic;
     /// Maximum number of requests in flight per broker. More are rejected as busy.

@@ -4,7 +4,7 @@ mod keys;
 mod reload;
 mod rocketmq;
 
-use crate::config::{Invalid, Key, MigrationGuide, Validate};
+use crate::config::{Invalid, IsSet, Key, MigrationGuide, Validate};
 
 pub use self::{
     keys::{
@@ -36,6 +36,10 @@ impl Validate for Config {
 
     fn table_values(&self) -> Vec<serde_json::Value> {
         self.values()
+    }
+
+    fn derive_defaults(&mut self, is_set: IsSet<'_>) {
+        self.sets_request_timeout = is_set("backendRequestTimeoutMillis");
     }
 
     fn validate(&self) -> Result<(), Invalid> {
