@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use waybill_protocol::internal::jobs::{
-    HANDLE_MS, IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
+    IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
 };
 use waybill_protocol::job::{
     JobList, JobName, JobState, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
@@ -75,8 +75,7 @@ async fn apply(
     let paced_from = (!allowed.is_zero()).then(Instant::now);
     let ends = reports.iter().filter(|(_, report)| report.outcome.ends_delivery());
     core.settle.end_session_jobs((group, topic), ends.map(|(delivery, _)| *delivery));
-    let handle_ms = optional_number(command, HANDLE_MS)?.filter(|ms| *ms > 0);
-    let mut effects = core.settle.report((group, topic), reports, handle_ms).await?;
+    let mut effects = core.settle.report(group, topic, reports).await?;
     if let Some(began) = paced_from {
         Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
     }

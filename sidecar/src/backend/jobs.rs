@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
 use waybill_ops::budget::{MEMORY, Purpose, SMALL_BYTES};
-use waybill_protocol::internal::jobs::{HANDLE_MS, SEEN, StatusesQuery};
+use waybill_protocol::internal::jobs::{SEEN, StatusesQuery};
 use waybill_protocol::job::{
     JobName, JobOutcome, JobRecord, JobStatus, ReportAnswer, ReportAnswers, ReportBatch,
     ReportEntry, WITH_MESSAGE, status_request,
@@ -58,13 +58,11 @@ pub(crate) struct JobAnswer {
 
 impl MessageService {
     /// Sends reports to their broker in one request, and returns an answer for each.
-    /// `handle_ms` is their [`HANDLE_MS`].
     pub(crate) async fn report_jobs(
         &self,
         broker: &str,
         (group, topic): (&str, &str),
         batch: &ReportBatch,
-        handle_ms: i64,
     ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
         let subject = Subject { topic, group, by_handle: true };
         if batch.entries.iter().any(snoozes_with_progress) {
@@ -74,8 +72,7 @@ impl MessageService {
             if let Err(error) = probe {
                 let mut others = batch.clone();
                 others.entries.retain(|entry| !snoozes_with_progress(entry));
-                let mut answers =
-                    self.send_reports(broker, subject, &others, handle_ms).await?.into_iter();
+                let mut answers = self.send_reports(broker, subject, &others).await?.into_iter();
                 let answer = |entry: &ReportEntry| match snoozes_with_progress(entry) {
                     true => Some(Err(error.clone())),
                     false => answers.next(),
@@ -83,7 +80,7 @@ impl MessageService {
                 return Ok(batch.entries.iter().filter_map(answer).collect());
             }
         }
-        self.send_reports(broker, subject, batch, handle_ms).await
+        self.send_reports(broker, subject, batch).await
     }
 
     async fn send_reports(
@@ -91,13 +88,11 @@ impl MessageService {
         broker: &str,
         subject: Subject<'_>,
         batch: &ReportBatch,
-        handle_ms: i64,
     ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
         let Subject { group, topic, .. } = subject;
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
-        request.ext.set_number(HANDLE_MS, handle_ms);
         let (timeout, patience) = (self.request_timeout(), crate::limits::BODY_WAIT);
         let saves =
             |it: &ReportEntry| it.report.checkpoint.is_some() && !it.report.outcome.ends_delivery();

@@ -163,9 +163,7 @@ impl Messaging {
             }
         }
         let names = (holder.group, holder.topic);
-        let handle_ms = tokens.iter().map(|it| it.handle.invisible_time).fold(0, i64::max);
-        let broker = &first.handle.broker_name;
-        let answers = self.messages.report_jobs(broker, names, batch, handle_ms).await;
+        let answers = self.messages.report_jobs(&first.handle.broker_name, names, batch).await;
         if let Err(BackendError::NotSupported) = answers {
             let mut calls = Vec::new();
             for (token, entry) in tokens.into_iter().zip(&batch.entries) {

@@ -25,15 +25,13 @@ const SMALL_RESULT_BYTES: usize = 1_024;
 impl Settler {
     /// Durably applies reports in order, in one write if they fit. A rejected one stores nothing.
     ///
-    /// `handle_ms` is the longest invisible duration among their handles.
-    ///
     /// # Errors
     /// The topic does not exist, or a write has failed.
     pub async fn report(
         &self,
-        (group, topic): (&str, &str),
+        group: &str,
+        topic: &str,
         reports: &[(DeliveryRef, Report)],
-        handle_ms: Option<i64>,
     ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
         let Some(of) = self.state.group_topic_by_name(group, topic)? else {
             self.state.prove_ownership().await?;
@@ -68,7 +66,7 @@ impl Settler {
             }
             copied += copies;
             bytes += size;
-            part.push(Statement { delivery: *delivery, report, message, handle_ms });
+            part.push(Statement { delivery: *delivery, report, message });
             results.push(Ok(Effect::Unknown));
         }
         effects.extend(self.report_at_once(&of, &part).await?);
@@ -76,7 +74,7 @@ impl Settler {
             *result = effect;
         }
         if results.iter().any(lacks_space) {
-            Box::pin(self.hold_rejected(&of, reports, handle_ms, &mut results)).await?;
+            Box::pin(self.hold_rejected(&of, reports, &mut results)).await?;
         }
         Ok(results)
     }
@@ -88,7 +86,6 @@ impl Settler {
         &self,
         of: &GroupTopic,
         reports: &[(DeliveryRef, Report)],
-        handle_ms: Option<i64>,
         results: &mut [Result<Effect, BrokerError>],
     ) -> Result<(), BrokerError> {
         // Without space for a lease either, this is an outage, in which no lease runs down.
@@ -99,8 +96,7 @@ impl Settler {
         let rejected: Vec<_> = rejected.collect();
         let mut settlement = {
             let Some(ledger) = of.open_ledger() else { return Ok(()) };
-            let holds =
-                rejected.iter().map(|((delivery, _), _)| Outcome::Hold(*delivery, handle_ms));
+            let holds = rejected.iter().map(|((delivery, _), _)| Outcome::Hold(*delivery));
             self.apply(of, ledger, self.state.now(), holds)
         };
         self.complete(of, &mut settlement).await?;
@@ -120,7 +116,7 @@ impl Settler {
         handles: &[DeliveryRef],
     ) -> Result<Effects, BrokerError> {
         let reports: Vec<_> = handles.iter().map(|it| (*it, JobOutcome::Succeed.into())).collect();
-        self.report((group, topic), &reports, None).await?.into_iter().collect()
+        self.report(group, topic, &reports).await?.into_iter().collect()
     }
 
     /// Checks a report, and returns its job's message if a dead letter or a result needs that.

@@ -18,7 +18,6 @@ use super::client::probe;
 use super::{OnRequest, Transport, TransportError};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const EXTRA_WAIT_MAX: Duration = Duration::from_millis(EXTRA_WAIT_MS_MAX as u64);
 /// The extra wait for writes of two seconds.
 const LONG_WAIT: Duration = Duration::from_secs(4);
 /// Bounds the memory for slow brokers that have left without a failed call.
@@ -90,7 +89,7 @@ impl PatientTransport {
             return self.extra_wait(address);
         }
         // Before its own write, it waits for the pending writes of every broker.
-        (self.longest_extra_wait() + self.extra_wait(address)).min(EXTRA_WAIT_MAX)
+        self.longest_extra_wait() + self.extra_wait(address)
     }
 
     async fn call_slow_broker(
@@ -117,7 +116,7 @@ impl PatientTransport {
                 if waits.len() >= SLOW_BROKERS_MAX {
                     waits.clear();
                 }
-                let wait = Duration::from_millis(ms.into()).min(EXTRA_WAIT_MAX);
+                let wait = Duration::from_millis(ms.min(EXTRA_WAIT_MS_MAX).into());
                 waits.insert(address.to_owned(), wait);
             }
             None if waits.read().contains_key(address) => _ = waits.write().remove(address),

@@ -11,10 +11,6 @@ use crate::remoting::{JobSelection, JsonBody, SelectedJobs};
 pub const ACTION: &str = "action";
 /// The field of JOB_STATUS with an [`outline`]. The wait ends once the job has another.
 pub const SEEN: &str = "seen";
-/// The field of REPORT_JOBS with the longest invisible duration among the reports' handles.
-///
-/// An outage lengthens a lease at the broker, but its handle still has what the worker has chosen.
-pub const HANDLE_MS: &str = "handleMs";
 /// The most ids of a [`StatusesQuery`].
 pub const IDS_MAX: usize = 4_096;
 /// The most jobs that [`ChangedJobs`] names as changed, and the most that it names as refused.

@@ -24,6 +24,6 @@ pub const POP_BATCH_SIZE_MAX: u16 = 256;
 ///
 /// It is 0 while writes hang, since waiting does not help then.
 pub const EXTRA_WAIT_MS: &str = "extraWaitMs";
-/// The highest [`EXTRA_WAIT_MS`]. With the sidecar's own 2 s, a request ends before the 10 s
-/// after which `waybill` gives up.
+/// The highest [`EXTRA_WAIT_MS`]. With the sidecar's own 2 s, a write ends before the 10 s after
+/// which `waybill` gives up. SEND_ONCE is two writes, and gets the extra wait for each.
 pub const EXTRA_WAIT_MS_MAX: u32 = 7_000;

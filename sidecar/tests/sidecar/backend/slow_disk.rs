@@ -82,8 +82,8 @@ async fn a_configured_timeout_is_exact() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_with_once_waits_for_two_writes_within_the_same_bound() {
-    for (extra_wait_ms, seconds) in [(2_000, 6), (7_000, 9)] {
+async fn a_send_with_once_gets_the_extra_wait_for_two_writes() {
+    for (extra_wait_ms, seconds) in [(2_000, 6), (u32::MAX, 16)] {
         let disk = Disk::new(Mutex::new((60_000, Some(extra_wait_ms))));
         let transport = PatientTransport::new(broker(&disk), || true);
         let call = |code| transport.call("a", Command::request(code), Duration::from_secs(2));

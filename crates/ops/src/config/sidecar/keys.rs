@@ -309,7 +309,7 @@ keys! {
     backend_connect_timeout_ms: i64 =
         "backendConnectTimeoutMillis", 1_500, Number(10, MINUTE), "ms", Restart;
     /// Time limit for a broker's response, except for long polls. A value that you set is exact.
-    /// Without one, the limit grows by up to 7 s while a broker's disk is slow.
+    /// Without one, the limit grows by up to 7 s a write while a broker's disk is slow.
     backend_request_timeout_ms: i64 =
         "backendRequestTimeoutMillis", 2 * SECOND, Number(10, 10 * MINUTE), "ms", Dynamic;
     /// Maximum number of requests in flight per broker. More are rejected as busy.
