@@ -59,7 +59,7 @@ pub(crate) use receive::pull::{Pull, PullMode, PullStatus};
 pub use retention::Retainer;
 pub use settle::Settler;
 pub use settle::forward::Forward;
-pub use settle::outcome::{Effect, Effects};
+pub use settle::outcome::{Effect, Effects, WorkerReport};
 pub use settle::send_back::SendBack;
 pub use state::State;
 pub(crate) use state::filter::Filter;

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use waybill_protocol::internal::jobs::{
-    IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
+    HandleReport, HandleReports, IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
 };
 use waybill_protocol::job::{
-    JobList, JobName, JobState, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
-    WAIT_MS_MAX, WITH_MESSAGE,
+    JobList, JobName, JobState, Report, ReportAnswer, ReportAnswers, WAIT_MS_MAX, WITH_MESSAGE,
 };
 use waybill_protocol::remoting::Command;
 
@@ -18,7 +17,7 @@ use super::jobs::names;
 use super::{HandlerResult, ok, ok_json, optional_number, required_field, required_number};
 use crate::core::inspect::job_status::StatusQuery;
 use crate::core::ledger::outage::SignOfWork;
-use crate::core::{DeliveryRef, Effect};
+use crate::core::{DeliveryRef, Effect, WorkerReport};
 use crate::error::BrokerError;
 use crate::limits::BATCH_BODY_BYTES_MAX;
 use crate::{Broker, Peer};
@@ -27,18 +26,18 @@ use crate::{Broker, Peer};
 const REPORTS_MAX: usize = 4_096;
 
 pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult {
-    let ReportBatch { entries } = command.json()?;
+    let HandleReports { entries } = command.json()?;
     if entries.len() > REPORTS_MAX {
         let reason =
             format!("{} reports in one request, the limit is {REPORTS_MAX}", entries.len());
         return Err(BrokerError::InvalidParameter(reason));
     }
     let mut reports = Vec::with_capacity(entries.len());
-    for ReportEntry { queue_id, offset, pop_time, report } in entries {
-        reports.push((DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time }, report));
+    for HandleReport { queue_id, offset, pop_time, handle_ms, report } in entries {
+        let delivery = DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time };
+        reports.push(WorkerReport { delivery, report, handle_ms: handle_ms.filter(|ms| *ms > 0) });
     }
-    broker
-        .record_work(command, reports.iter().map(|(delivery, _)| (*delivery, SignOfWork::Report)));
+    broker.record_work(command, reports.iter().map(|it| (it.delivery, SignOfWork::Report)));
     let rejection = |error: BrokerError| ReportAnswer {
         code: error.code(),
         remark: error.to_string(),
@@ -57,7 +56,7 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
         pop_time_ms: required_number(command, "popTime")?,
     };
     let error = Some(String::from_utf8_lossy(&command.body).into_owned());
-    let reports = [(delivery, Report { error, ..Report::default() })];
+    let reports = [WorkerReport::new(delivery, Report { error, ..Report::default() })];
     apply(broker, command, &reports).await?.pop().transpose()?;
     Ok(ok())
 }
@@ -65,7 +64,7 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
 async fn apply(
     broker: &Broker,
     command: &Command,
-    reports: &[(DeliveryRef, Report)],
+    reports: &[WorkerReport],
 ) -> Result<Vec<Result<ReportAnswer, BrokerError>>, BrokerError> {
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
@@ -73,13 +72,13 @@ async fn apply(
     // Only the caller knows its time limit, so one that allows no wait is answered at once.
     let allowed = wait(command)?;
     let paced_from = (!allowed.is_zero()).then(Instant::now);
-    let ends = reports.iter().filter(|(_, report)| report.outcome.ends_delivery());
-    core.settle.end_session_jobs((group, topic), ends.map(|(delivery, _)| *delivery));
+    let ends = reports.iter().filter(|it| it.report.outcome.ends_delivery());
+    core.settle.end_session_jobs((group, topic), ends.map(|it| it.delivery));
     let mut effects = core.settle.report(group, topic, reports).await?;
     if let Some(began) = paced_from {
         Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
     }
-    for (effect, (delivery, report)) in effects.iter_mut().zip(reports) {
+    for (effect, WorkerReport { delivery, report, .. }) in effects.iter_mut().zip(reports) {
         // Only the repeat of an accepted outcome succeeds without an effect.
         if matches!(effect, Ok(Effect::AlreadyDone))
             && (!report.outcome.ends_delivery()
@@ -88,13 +87,13 @@ async fn apply(
             *effect = Err(BrokerError::StaleHandle("too late, the job has already ended".into()));
         }
     }
-    let answers = effects.into_iter().zip(reports).map(|(effect, (_, report))| match effect? {
+    let answers = effects.into_iter().zip(reports).map(|(effect, said)| match effect? {
         Effect::Changed { pop_time_ms, invisible_ms } => Ok(ReportAnswer {
             invisible_time: Some(invisible_ms),
             until: Some(pop_time_ms + invisible_ms + core.state.date_shift()),
             ..ReportAnswer::default()
         }),
-        Effect::Ended | Effect::AlreadyDone if report.outcome.ends_delivery() => {
+        Effect::Ended | Effect::AlreadyDone if said.report.outcome.ends_delivery() => {
             Ok(ReportAnswer::default())
         }
         effect => Err(refused(&effect)),

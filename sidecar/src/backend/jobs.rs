@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
 use waybill_ops::budget::{MEMORY, Purpose, SMALL_BYTES};
-use waybill_protocol::internal::jobs::{SEEN, StatusesQuery};
+use waybill_protocol::internal::jobs::{HandleReport, HandleReports, SEEN, StatusesQuery};
 use waybill_protocol::job::{
-    JobName, JobOutcome, JobRecord, JobStatus, ReportAnswer, ReportAnswers, ReportBatch,
-    ReportEntry, WITH_MESSAGE, status_request,
+    JobName, JobOutcome, JobRecord, JobStatus, ReportAnswer, ReportAnswers, WITH_MESSAGE,
+    status_request,
 };
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -62,7 +62,7 @@ impl MessageService {
         &self,
         broker: &str,
         (group, topic): (&str, &str),
-        batch: &ReportBatch,
+        batch: &HandleReports,
     ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
         let subject = Subject { topic, group, by_handle: true };
         if batch.entries.iter().any(snoozes_with_progress) {
@@ -73,7 +73,7 @@ impl MessageService {
                 let mut others = batch.clone();
                 others.entries.retain(|entry| !snoozes_with_progress(entry));
                 let mut answers = self.send_reports(broker, subject, &others).await?.into_iter();
-                let answer = |entry: &ReportEntry| match snoozes_with_progress(entry) {
+                let answer = |entry: &HandleReport| match snoozes_with_progress(entry) {
                     true => Some(Err(error.clone())),
                     false => answers.next(),
                 };
@@ -87,15 +87,16 @@ impl MessageService {
         &self,
         broker: &str,
         subject: Subject<'_>,
-        batch: &ReportBatch,
+        batch: &HandleReports,
     ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
         let Subject { group, topic, .. } = subject;
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
         let (timeout, patience) = (self.request_timeout(), crate::limits::BODY_WAIT);
-        let saves =
-            |it: &ReportEntry| it.report.checkpoint.is_some() && !it.report.outcome.ends_delivery();
+        let saves = |it: &HandleReport| {
+            it.report.checkpoint.is_some() && !it.report.outcome.ends_delivery()
+        };
         if batch.entries.iter().any(saves) {
             // A broker with a tight disk may delay its answer by this much.
             request.ext.set("waitMs", (timeout / 2).as_millis().to_string());
@@ -239,6 +240,6 @@ fn cannot_tell(cause: &str) -> BackendError {
     BackendError::Unavailable(format!("cannot tell the state of the job, retry: {cause}"))
 }
 
-fn snoozes_with_progress(ReportEntry { report, .. }: &ReportEntry) -> bool {
+fn snoozes_with_progress(HandleReport { report, .. }: &HandleReport) -> bool {
     report.progress.is_some() && matches!(report.outcome, JobOutcome::Snooze { .. })
 }

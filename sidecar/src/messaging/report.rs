@@ -7,10 +7,10 @@ use std::future::ready;
 
 use futures::future::join_all;
 use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::internal::jobs::{HandleReport, HandleReports};
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::job::{
-    DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, ReportBatch, ReportEntry,
-    shorten_error,
+    DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, shorten_error,
 };
 
 use super::{
@@ -37,7 +37,7 @@ struct BrokerShare {
     /// The index of each in the call.
     indexes: Vec<usize>,
     tokens: Vec<DeliveryToken>,
-    batch: ReportBatch,
+    batch: HandleReports,
     bytes: usize,
 }
 
@@ -104,7 +104,7 @@ impl Messaging {
         &self,
         token: &DeliveryToken,
         mut report: Report,
-    ) -> Result<ReportEntry, Problem> {
+    ) -> Result<HandleReport, Problem> {
         report.check()?;
         if let Some(ms) = report.outcome.duration_ms() {
             rules::change_invisible_ms(ms, &self.config.get())?;
@@ -115,7 +115,8 @@ impl Messaging {
         else {
             return Err(Problem::HandleMalformed("it names no delivery".to_owned()));
         };
-        Ok(ReportEntry { queue_id, offset, pop_time: handle.pop_time, report })
+        let handle_ms = Some(handle.invisible_time);
+        Ok(HandleReport { queue_id, offset, pop_time: handle.pop_time, handle_ms, report })
     }
 
     async fn report_in_order(
@@ -136,7 +137,7 @@ impl Messaging {
         &self,
         caller: &Caller,
         tokens: Vec<DeliveryToken>,
-        batch: &ReportBatch,
+        batch: &HandleReports,
     ) -> Result<Vec<ReportResult>, Problem> {
         let Some(first) = tokens.first() else { return Ok(Vec::new()) };
         let (group, topic) = (first.group.clone(), first.topic.clone());
@@ -274,7 +275,7 @@ fn add_to_last(
     capacity: &mut usize,
     index: usize,
     token: DeliveryToken,
-    entry: ReportEntry,
+    entry: HandleReport,
 ) {
     let bytes = entry.report.bytes();
     if shares.last().is_none_or(|last| last.bytes + bytes > limits::BATCH_BODY_BYTES) {
@@ -282,7 +283,7 @@ fn add_to_last(
         shares.push(BrokerShare {
             indexes: Vec::with_capacity(capacity),
             tokens: Vec::with_capacity(capacity),
-            batch: ReportBatch { entries: Vec::with_capacity(capacity) },
+            batch: HandleReports { entries: Vec::with_capacity(capacity) },
             bytes: 0,
         });
     }

@@ -6,6 +6,7 @@ import struct
 import time
 import zlib
 
+import pytest
 from caller import Cluster, Queue, codes
 from harness.servers import fetch
 from harness.waiting import until
@@ -210,12 +211,15 @@ def test_kills(cluster: Cluster) -> None:
 
 def test_an_outage_does_not_lengthen_the_lease_that_progress_renews(cluster: Cluster) -> None:
     queue = Queue(cluster, "outage")
-    name = queue.send()
-    (job,) = queue.receive(invisibleMs=60_000)
+    name, _ = queue.send(), queue.send()
+    lengths = [60_000, 600_000]
+    jobs = [queue.receive(max=1, invisibleMs=ms, worker=f"w{ms}")[0] for ms in lengths]
     cluster.brokers[0].server.kill()
     time.sleep(3)
     cluster.brokers[0].server.start()
     status = f"/v1/{queue.group}/jobs/{name}"
     until("the broker answers", lambda: fetch(queue.sidecar.address, status)[0] == 200)
-    until_ms = queue.report("extend", job, progress={})["invisibleUntil"]
-    assert 58_000 < until_ms - time.time() * 1000 < 62_000
+    entries = [{"receiptHandle": job["receiptHandle"], "progress": {}} for job in jobs]
+    results = queue.sidecar.call("leases/extend", {"entries": entries})["results"]
+    left = [result["invisibleUntil"] - time.time() * 1000 for result in results]
+    assert left == pytest.approx(lengths, abs=2_500)

@@ -22,7 +22,7 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     /// The worker says what becomes of the delivery, with facts about the job.
     Report(&'a Statement<'a>),
     /// The worker has a report that must wait for space, and keeps the job meanwhile. The
-    /// number is that of [`Statement::handle_ms`].
+    /// number is its [`WorkerReport::handle_ms`].
     Hold(DeliveryRef, Option<i64>),
     /// The job is finished for the group. Its dead letter and its result need the message.
     Force { job: Job, message: Option<&'a Match>, end: ForcedEnd },
@@ -41,13 +41,27 @@ pub(in crate::core) enum ForcedEnd {
     Expire { dead_letter: bool },
 }
 
+/// What a worker says about a delivery.
+#[derive(Debug)]
+pub struct WorkerReport {
+    pub(crate) delivery: DeliveryRef,
+    pub(crate) report: Report,
+    /// The most that the worker can have chosen as the length of its lease, if that is known.
+    pub(crate) handle_ms: Option<i64>,
+}
+
+impl WorkerReport {
+    pub(crate) fn new(delivery: DeliveryRef, report: Report) -> Self {
+        Self { delivery, report, handle_ms: None }
+    }
+}
+
 /// A report that has been checked.
 pub(in crate::core) struct Statement<'a> {
     pub(super) delivery: DeliveryRef,
     pub(super) report: &'a Report,
     /// The job's message, if a dead letter or a result needs it.
     pub(super) message: Option<Match>,
-    /// The most that the worker can have chosen as the length of its lease, if that is known.
     pub(super) handle_ms: Option<i64>,
 }
 

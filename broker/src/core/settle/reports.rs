@@ -7,7 +7,7 @@ use waybill_protocol::remoting::RetrySchedule;
 
 use super::Settler;
 use super::ends::bytes_of_end;
-use super::outcome::{Effect, Effects, Outcome, Statement};
+use super::outcome::{Effect, Effects, Outcome, Statement, WorkerReport};
 use crate::core::ledger::DeliveryRef;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
@@ -31,7 +31,7 @@ impl Settler {
         &self,
         group: &str,
         topic: &str,
-        reports: &[(DeliveryRef, Report)],
+        reports: &[WorkerReport],
     ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
         let Some(of) = self.state.group_topic_by_name(group, topic)? else {
             self.state.prove_ownership().await?;
@@ -40,10 +40,10 @@ impl Settler {
         let mut results = Vec::with_capacity(reports.len());
         let mut effects = Effects::new();
         let (mut part, mut bytes, mut copied) = (Vec::with_capacity(reports.len()), 0, 0);
-        let needed = reports.iter().filter(|(_, report)| needs_message(&of, report));
-        let jobs = needed.map(|(delivery, _)| (delivery.queue, delivery.offset)).collect();
+        let needed = reports.iter().filter(|it| needs_message(&of, &it.report));
+        let jobs = needed.map(|it| (it.delivery.queue, it.delivery.offset)).collect();
         let mut at_hand = self.state.neighbouring_messages(of.topic, jobs);
-        for (delivery, report) in reports {
+        for WorkerReport { delivery, report, handle_ms } in reports {
             let message = at_hand.remove(&(delivery.queue, delivery.offset));
             let message = match self.prepare(&of, *delivery, report, message).await {
                 Ok(message) => message,
@@ -66,7 +66,7 @@ impl Settler {
             }
             copied += copies;
             bytes += size;
-            part.push(Statement { delivery: *delivery, report, message });
+            part.push(Statement { delivery: *delivery, report, message, handle_ms: *handle_ms });
             results.push(Ok(Effect::Unknown));
         }
         effects.extend(self.report_at_once(&of, &part).await?);
@@ -85,7 +85,7 @@ impl Settler {
     async fn hold_rejected(
         &self,
         of: &GroupTopic,
-        reports: &[(DeliveryRef, Report)],
+        reports: &[WorkerReport],
         results: &mut [Result<Effect, BrokerError>],
     ) -> Result<(), BrokerError> {
         // Without space for a lease either, this is an outage, in which no lease runs down.
@@ -96,12 +96,12 @@ impl Settler {
         let rejected: Vec<_> = rejected.collect();
         let mut settlement = {
             let Some(ledger) = of.open_ledger() else { return Ok(()) };
-            let holds = rejected.iter().map(|((delivery, _), _)| Outcome::Hold(*delivery));
+            let holds = rejected.iter().map(|(it, _)| Outcome::Hold(it.delivery, it.handle_ms));
             self.apply(of, ledger, self.state.now(), holds)
         };
         self.complete(of, &mut settlement).await?;
-        for (((_, report), result), effect) in rejected.into_iter().zip(settlement.effects) {
-            if !matches!(effect, Effect::Changed { .. }) && !report.outcome.ends_delivery() {
+        for ((said, result), effect) in rejected.into_iter().zip(settlement.effects) {
+            if !matches!(effect, Effect::Changed { .. }) && !said.report.outcome.ends_delivery() {
                 *result = Ok(effect);
             }
         }
@@ -115,7 +115,8 @@ impl Settler {
         topic: &str,
         handles: &[DeliveryRef],
     ) -> Result<Effects, BrokerError> {
-        let reports: Vec<_> = handles.iter().map(|it| (*it, JobOutcome::Succeed.into())).collect();
+        let success = |it: &DeliveryRef| WorkerReport::new(*it, JobOutcome::Succeed.into());
+        let reports: Vec<_> = handles.iter().map(success).collect();
         self.report(group, topic, &reports).await?.into_iter().collect()
     }
 

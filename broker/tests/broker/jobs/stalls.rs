@@ -1,7 +1,7 @@
 //! Reports keep a job with its worker, and their absence ends the attempt.
 
 use waybill_protocol::group_settings::STALL_TIMEOUT;
-use waybill_protocol::internal::jobs::HANDLE_MS;
+use waybill_protocol::internal::jobs::{HandleReport, HandleReports};
 use waybill_protocol::internal::members::{MemberList, MemberReport, SidecarReport};
 use waybill_protocol::job::Progress;
 use waybill_protocol::remoting::{NAMED_BY_CLIENT, VouchBody, VouchRequest};
@@ -144,8 +144,14 @@ async fn an_outage_does_not_change_the_length_by_which_a_report_renews() {
         let mut left_ms = Vec::new();
         for _ in 0..3 {
             rig.clock.advance(2_000);
-            let mut request = reports([(&got, progress())]);
-            request.ext.set_number(HANDLE_MS, got.handle.invisible_time);
+            let entries = vec![HandleReport {
+                queue_id: got.handle.queue_id.cast_unsigned(),
+                offset: got.handle.offset.cast_unsigned(),
+                pop_time: got.handle.pop_time,
+                handle_ms: Some(got.handle.invisible_time),
+                report: progress(),
+            }];
+            let request = command(own::REPORT_JOBS, &[]).with_json(&HandleReports { entries });
             let answer = rig.ok(request).await.json::<ReportAnswers>().unwrap().entries.remove(0);
             got.handle.invisible_time = answer.invisible_time.unwrap();
             left_ms.push(answer.until.unwrap() - rig.clock_now());

@@ -1,10 +1,11 @@
-//! The bodies of BROWSE_JOBS, CHANGE_JOBS and JOB_STATUSES, which concern many jobs at once.
+//! The bodies of requests that concern many jobs at once: BROWSE_JOBS, CHANGE_JOBS, JOB_STATUSES
+//! and REPORT_JOBS.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::job::{JobRecord, JobState, JobStatus};
+use crate::job::{JobRecord, JobState, JobStatus, Report};
 use crate::remoting::{JobSelection, JsonBody, SelectedJobs};
 
 /// The field of CHANGE_JOBS with the [`JobAction::word`].
@@ -240,6 +241,30 @@ impl Statuses {
     }
 }
 
+/// A [`ReportEntry`](crate::job::ReportEntry) with a further fact from its receipt handle.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HandleReport {
+    /// The queue of the message.
+    pub queue_id: u32,
+    /// Its offset.
+    pub offset: u64,
+    /// The pop time of the delivery.
+    pub pop_time: i64,
+    /// The handle's invisible duration, which an outage does not lengthen as it does the lease's.
+    pub handle_ms: Option<i64>,
+    /// The report.
+    pub report: Report,
+}
+
+/// A [`ReportBatch`](crate::job::ReportBatch) of such entries. Each can be read as the other.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct HandleReports {
+    /// The reports, which take effect in this order.
+    pub entries: Vec<HandleReport>,
+}
+
+impl JsonBody for HandleReports {}
 impl JsonBody for JobFilter {}
 impl JsonBody for ChangedJobs {}
 impl JsonBody for PageQuery {}
