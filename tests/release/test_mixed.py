@@ -1,10 +1,12 @@
-"""Upgrades 0.2.0 under load, one process at a time, and tries new features halfway."""
+"""Upgrades earlier releases one process at a time, and tries new features halfway."""
 
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import last_release
 import pytest
+from environment import locked
 from harness.waiting import until
 from rig import NEW, OLD, Site
 
@@ -110,3 +112,23 @@ def test_old_sidecar(site: Site) -> None:
     site.ok(OLD, "message send --topic t --body x")
     site.spawn(OLD, "work --topic t --group g -- true")
     until("the broker warns", lambda: "newer than 0.2.0" in site.read("waybill-broker.log"))
+
+
+@pytest.mark.parametrize("older", ["broker", "sidecar"])
+def test_reports_with_last_release(older: str, site: Site) -> None:
+    """Progress, a checkpoint and a result arrive, although reports have gained a field."""
+    with locked("last-release"):
+        last_release.LAST.build_if_missing()
+    programs = {"broker": NEW, "sidecar": NEW, older: last_release.LAST.programs}
+    site.start_broker(programs["broker"])
+    site.start_sidecar(programs["sidecar"])
+    begin(site)
+    site.ok(NEW, "group update g --results on")
+    job = f"""'{NEW}/waybill' job progress 0.4 printing && '{NEW}/waybill' job checkpoint page-7
+    for _ in $(seq 600); do [ -e finish ] && exec echo printed; sleep 0.1; done"""
+    site.spawn(NEW, "work --topic t --group g --result --max-jobs 1 -- sh -c", job)
+    status = "message status --topic t --group g --key k"
+    reports = ("printing", "page-7")
+    until("the status has the reports", lambda: all(it in site.ok(NEW, status) for it in reports))
+    (site.folder / "finish").touch()
+    assert site.ok(NEW, f"{status} --wait --raw").strip() == "printed"
