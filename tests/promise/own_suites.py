@@ -28,6 +28,8 @@ class Suite:
     older: str = ""
     # Whether each command that runs to its end gets a terminal.
     on_terminal: bool = False
+    # The checks that the release's own program fails by chance, with or without today's.
+    by_chance: tuple[str, ...] = ()
 
 
 FAILURE = r" *[\d.]+s (?P<check>.+?) +(?P<result>✓|FAIL)(?: |$)"
@@ -53,8 +55,16 @@ SUITES = {
     "old-sidecar": Suite(
         "tests/conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-sidecar"
     ),
+    # The brokers of 0.2.0 and 0.3.0 let one topic's transaction checks hold up another's, for about
+    # as long as that check waits. Today's broker must pass it, in `old-sidecar`.
     "old-broker": Suite(
-        "tests/conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-broker"
+        "tests/conformance/failures/run --no-apache",
+        FAILURE,
+        "FAIL",
+        "waybill-broker",
+        by_chance=(
+            "many transactions left open: a producer that does not listen harms no other java both",
+        ),
     ),
 }
 # That test expects the output for a pipe, which no release prints on a terminal.
@@ -74,12 +84,14 @@ def read_results(suite: Suite, lines: list[str]) -> dict[str, bool]:
     return results
 
 
-def judge(results: dict[str, bool], listed: set[str], exit_code: int) -> list[str]:
+def judge(
+    results: dict[str, bool], listed: set[str], exit_code: int, by_chance: tuple[str, ...] = ()
+) -> list[str]:
     """Returns the problems of one run."""
     problems = [
         f"{check} passes: remove its row" if passed else f"{check} fails: mend it"
         for check, passed in results.items()
-        if passed == (check in listed)
+        if passed == (check in listed) and check not in by_chance
     ]
     if not results or (exit_code != 0 and all(results.values())):
         problems.append(f"the suite did not run to its end (exit code {exit_code})")

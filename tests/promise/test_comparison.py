@@ -38,6 +38,11 @@ def test_only_listed_checks_may_fail_and_they_must():
     assert len(judge({"a": True, "b": False}, {"a"}, 1)) == 2
 
 
+def test_a_check_that_fails_by_chance_excuses_no_other():
+    assert not judge({"a": True}, set(), 0, ("a",)) and not judge({"a": False}, set(), 1, ("a",))
+    assert judge({"a": False, "b": False}, set(), 1, ("a",)) == ["b fails: mend it"]
+
+
 def test_a_suite_that_breaks_off_fails():
     assert judge({}, set(), 0) and judge({"a": True}, set(), 101)
 

@@ -65,6 +65,6 @@ def test_its_own_suite_passes_today(release, name, folder):
     done = own_suites.run(release, suite, folder)
     results = own_suites.read_results(suite, done.stdout.splitlines())
     corrected = release.corrected("commands" if name == "terminal" else name)
-    problems = own_suites.judge(results, corrected, done.returncode)
+    problems = own_suites.judge(results, corrected, done.returncode, suite.by_chance)
     print(done.stdout if problems else f"{len(results)} checks")
     assert not problems, "\n".join(problems)
