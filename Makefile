@@ -1,6 +1,6 @@
 # `make run` starts a demo; `make test` and `make system` run the tests. All install missing tools.
 .DEFAULT_GOAL := help
-.PHONY: help setup build binaries cross-binaries release run demo test system tiers check soak unit conformance conformance-release lint fmt docs book bench sim e2e
+.PHONY: help setup build binaries cross-binaries release run demo leases test system tiers check soak unit conformance conformance-release lint fmt docs book bench sim e2e
 
 help: ## Show this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 22
@@ -38,6 +38,9 @@ run: ## Build, and show jobs that outlive a killed worker and a stopped broker
 	@scripts/demo/run
 
 demo: run ## The same as run
+
+leases: ## Measure batched lease changes, and kill workers and sidecars with renewal on and off
+	@scripts/demo/leases
 
 test: tiers ## Run lint, the Rust tests, simulation, demo and Python client (needs Rust and Python)
 	@:
