@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from itertools import zip_longest
+from os.path import normpath
 from pathlib import Path
 
 from rules import tree
@@ -12,15 +13,18 @@ FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")
 # How programs, alerts and comments name a page.
 MENTION = re.compile(r"(?<![\w/])docs/(?:guide/)?[\w-]+\.md(?:#[\w-]+)?")
+CONTENTS = "docs/README.md"
 TRANSLATION = "README.zh-CN.md"
 JARGON = re.compile(r"\b(?:topics?|groups?|consumers?|pop(?:s|ped|ping)?|vouch\w*)\b", re.I)
 
 
 def contents() -> dict[str, list[tuple[str, str]]]:
-    """Returns the title and path of each page in README's table, by its row."""
-    table = (ROOT / "README.md").read_text().partition("\n## Documentation\n")[2]
-    rows = re.findall(r"^\| (.+?) \| (\[.+) \|$", table, re.MULTILINE)
-    return {part.strip("*"): LINK.findall(pages) for part, pages in rows}
+    """Returns the title and path of each page in the table of contents, by its row."""
+    rows = re.findall(r"^\| (.+?) \| (\[.+) \|$", (ROOT / CONTENTS).read_text(), re.MULTILINE)
+    return {
+        part.strip("*"): [(title, normpath(f"docs/{path}")) for title, path in LINK.findall(pages)]
+        for part, pages in rows
+    }
 
 
 def links(page: Path) -> list[str]:
@@ -60,10 +64,10 @@ def missing_sections() -> list[str]:
 
 
 def unlisted_pages() -> list[str]:
-    """README's table is the book's table of contents, so it has every page."""
-    listed = {path for pages in contents().values() for _, path in pages}
+    """The book is made from the table of contents, so that table has every page."""
+    listed = {CONTENTS} | {path for pages in contents().values() for _, path in pages}
     pages = (str(page.relative_to(ROOT)) for page in tree.tracked("docs/*.md"))
-    return [f"README.md: add {page} to the table of pages" for page in pages if page not in listed]
+    return [f"{CONTENTS}: add {page} to the table" for page in pages if page not in listed]
 
 
 def commands(name: str) -> list[str]:

@@ -9,9 +9,9 @@ from unittest import mock
 from rules import manual, tree
 
 TASK = "# Task\n```python\n```\n```ts\n```\nA popular [link](topics.txt).\n"
-CONTENTS = "## Documentation\n| Use | [A](docs/a.md), [Task](docs/guide/task.md) |\n"
 GOOD = {
-    "README.md": "```sh\nmake run  # a demo\n```\n\n" + CONTENTS,
+    "README.md": "```sh\nmake run  # a demo\n```\n",
+    "docs/README.md": "| Use | [A](a.md), [Task](guide/task.md), [Start](../README.md) |\n",
     "README.zh-CN.md": "```sh\nmake run    # 演示\n```\n",
     "docs/a.md": "# A\n## Why `x`?\n## A\n```sh\n# comment\n```\n[1](#why-x) [2](a.md#a-1)\n",
     "docs/guide/task.md": TASK,

@@ -24,7 +24,12 @@ def quickstart(cluster):
     cluster.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: waybill}")
     cluster.kubectl("label", "namespace", "default", "waybill", f"{ENFORCE}=restricted")
     try:
-        return run_blocks()
+        outcome = run_blocks()
+        [manifest] = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+        cluster.apply(manifest)
+        cluster.kubectl("wait", "--for=condition=Ready", "--timeout=1m", "consumergroup/encoders")
+        cluster.kubectl("delete", "consumergroup/encoders")
+        return outcome
     finally:
         cluster.kubectl("label", "namespace", "default", "waybill", f"{ENFORCE}-")
 
