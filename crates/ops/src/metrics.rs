@@ -5,9 +5,7 @@
 /// A row's doc comment is the metric's help text. It may name a unit, which the registry appends to
 /// the name, and a value for a metric that has no `Default`. Fields after `unregistered` are plain.
 ///
-/// ```
-/// use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
-///
+/// ```text
 /// waybill_ops::metrics! {
 ///     struct Metrics {
 ///         /// Delayed messages recalled
@@ -16,15 +14,6 @@
 ///         duration: Histogram = "recall" in Seconds, Histogram::new([0.1, 1.0]);
 ///     }
 /// }
-///
-/// let (metrics, mut registry, mut text) = (Metrics::default(), Default::default(), String::new());
-/// metrics.register_table(&mut registry);
-/// metrics.recalled.inc();
-/// prometheus_client::encoding::text::encode(&mut text, &registry)?;
-/// assert!(text.contains("# HELP timer_recalled Delayed messages recalled.\n"));
-/// assert!(text.contains("timer_recalled_total 1\n"));
-/// assert!(text.contains("recall_seconds_count 0\n"));
-/// # Ok::<(), std::fmt::Error>(())
 /// ```
 #[macro_export]
 macro_rules! metrics {
@@ -68,4 +57,34 @@ macro_rules! metrics {
         let unit = ::prometheus_client::registry::Unit::$unit;
         $registry.register_with_unit($name, $help.trim(), unit, $metric.clone())
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::encoding::text::encode;
+    use prometheus_client::metrics::counter::Counter;
+    use prometheus_client::metrics::histogram::Histogram;
+    use prometheus_client::registry::Registry;
+
+    crate::metrics! {
+        struct Metrics {
+            /// Delayed messages recalled
+            recalled: Counter = "timer_recalled";
+            /// Time that a recall took
+            duration: Histogram = "recall" in Seconds, Histogram::new([0.1, 1.0]);
+        }
+    }
+
+    #[test]
+    fn a_row_is_registered_with_its_help_and_unit() {
+        let metrics = Metrics::default();
+        let mut registry = Registry::default();
+        metrics.register_table(&mut registry);
+        metrics.recalled.inc();
+        let mut text = String::new();
+        assert_eq!(encode(&mut text, &registry), Ok(()));
+        assert!(text.contains("# HELP timer_recalled Delayed messages recalled.\n"));
+        assert!(text.contains("timer_recalled_total 1\n"));
+        assert!(text.contains("recall_seconds_count 0\n"));
+    }
 }
