@@ -22,8 +22,10 @@ def install(command, timeout_s, pauses_s=PAUSES_S, **more):
     """
     for pause_s in (*pauses_s, None):
         try:
-            return subprocess.run(list(map(str, command)), check=True, timeout=timeout_s, stdin=subprocess.DEVNULL,
-                                  stdout=sys.stderr, **more)
+            # Two runs of Maven 3.8 that fetch the same package write the same file in ~/.m2.
+            with locked("maven") if command[0] == "mvn" else contextlib.nullcontext():
+                return subprocess.run(list(map(str, command)), check=True, timeout=timeout_s, stdin=subprocess.DEVNULL,
+                                      stdout=sys.stderr, **more)
         except subprocess.CalledProcessError as e:
             if pause_s is None:
                 raise
