@@ -56,7 +56,7 @@ check: ## Run the lints and unit tests of what changed
 	@scripts/setup lint
 	@scripts/check
 
-soak: ## Run the long checks, the oldest pass first; MINUTES=60 starts none after an hour
+soak: ## Run the long checks, the due ones first; MINUTES=60 starts none after an hour
 	@scripts/test --soak $(if $(MINUTES),--minutes=$(MINUTES))
 
 unit: ## Run only the Rust tests

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 
+from runner.inputs import Tree
 from stages import ROOT, Outcome, Stage
 
 RECORD = ROOT / "tests" / "soak.tsv"
@@ -27,6 +28,8 @@ class Row:
     seconds: str
     # A failure keeps this date. It is NEVER if the stage has no recorded pass.
     last_pass: str
+    # The hash of the inputs that this run has tested, or NEVER if they are unknown.
+    inputs: str
 
 
 NEVER = "-"
@@ -35,7 +38,7 @@ NOT_RUN = "not run"
 
 def not_run(stage: str) -> Row:
     """Returns the row of a stage without a recorded run."""
-    return Row(stage, NEVER, NEVER, NOT_RUN, NEVER, NEVER)
+    return Row(stage, NEVER, NEVER, NOT_RUN, NEVER, NEVER, NEVER)
 
 
 def read() -> dict[str, Row]:
@@ -46,7 +49,7 @@ def read() -> dict[str, Row]:
         if len(fields) == len(dataclasses.fields(Row)):
             rows[fields[0]] = Row(*fields)
         elif line.strip():
-            sys.exit(f"{RECORD}:{number}: expected six fields between tabs: {line}")
+            sys.exit(f"{RECORD}:{number}: expected seven fields between tabs: {line}")
     return rows
 
 
@@ -81,7 +84,7 @@ def head() -> str:
 
 
 @locked()
-def record(outcome: Outcome, commit: str) -> None:
+def record(outcome: Outcome, commit: str, inputs: str | None) -> None:
     """Rewrites the row of a stage. A run that skips every check does not hide a failure."""
     rows, name = read(), outcome.name
     before = rows.get(name, not_run(name))
@@ -90,7 +93,8 @@ def record(outcome: Outcome, commit: str) -> None:
     if (before.result, result) == ("failed", "skipped"):
         return
     last_pass = date if result == "passed" else before.last_pass
-    rows[name] = Row(name, commit, date, result, f"{outcome.seconds:.0f}", last_pass)
+    seconds = f"{outcome.seconds:.0f}"
+    rows[name] = Row(name, commit, date, result, seconds, last_pass, inputs or NEVER)
     write(rows)
 
 
@@ -102,13 +106,20 @@ def add_missing(stages: list[Stage]) -> None:
         write(rows | new)
 
 
-def oldest_first(stages: list[Stage]) -> list[Stage]:
-    """Sorts by last pass, then by last run. A stage stays behind the one that it continues."""
+def has_passed(row: Row, inputs: str | None) -> bool:
+    """Whether the last run of a stage is a pass with these inputs."""
+    return row.result == "passed" and row.inputs == inputs
+
+
+def in_order(stages: list[Stage], tree: Tree) -> list[Stage]:
+    """Puts the due stages first, and sorts by last pass, then by last run.
+
+    A stage stays behind the one that it continues."""
     rows = read()
 
-    def dates(stage: Stage) -> tuple[str, str]:
+    def urgency(stage: Stage) -> tuple[bool, str, str]:
         row = rows.get(stage.name, not_run(stage.name))
-        return row.last_pass, row.date
+        return has_passed(row, tree.hash(stage)), row.last_pass, row.date
 
     chains: list[list[Stage]] = []
     for stage in stages:
@@ -116,47 +127,47 @@ def oldest_first(stages: list[Stage]) -> list[Stage]:
             chains[-1].append(stage)
         else:
             chains.append([stage])
-    chains.sort(key=lambda chain: min(map(dates, chain)))
+    chains.sort(key=lambda chain: min(map(urgency, chain)))
     return [stage for chain in chains for stage in chain]
 
 
-def within(
-    stages: list[Stage], minutes: int, clock: Callable[[], float] = time.monotonic
-) -> Iterator[Stage]:
-    """Yields stages until `minutes` have passed, not counting setup and build."""
-    end = clock() + minutes * 60
-    for at, stage in enumerate(stages):
-        if clock() >= end and not stage.continues:
-            left = ", ".join(later.name for later in stages[at:])
-            print(f"\n== {minutes} minutes have passed; left for the next run: {left}", flush=True)
-            return
-        yield stage
+class Budget:
+    """Lets stages start until so many minutes have passed, not counting setup and build."""
+
+    def __init__(self, minutes: float, clock: Callable[[], float] = time.monotonic) -> None:
+        self.minutes = minutes
+        self.clock = clock
+        self.end: float | None = None
+        self.is_open = True
+
+    def allows(self, stage: Stage) -> bool:
+        """Whether the stage may start now. It shares the answer of the one that it continues."""
         if stage.essential:
-            end = clock() + minutes * 60
+            return True
+        if self.end is None:
+            self.end = self.clock() + self.minutes * 60
+        if not stage.continues:
+            self.is_open = self.clock() < self.end
+        return self.is_open
 
 
-def is_later(commit: str, release: str) -> bool:
-    """Whether `commit` is in the history of this checkout, after `release`."""
-    later = git("rev-list", "--ancestry-path", f"{release}..HEAD").stdout.split()
-    return any(known.startswith(commit) for known in later)
-
-
-def due(stages: list[Stage], release: str) -> list[str]:
-    """Returns a line for each stage whose last run is no pass of a commit after `release`."""
-    rows, lines = read(), []
+def due(stages: list[Stage], tree: Tree) -> list[str]:
+    """Returns a line for each stage whose last run is no pass with the inputs of `tree`."""
+    rows = read()
+    lines = []
     for stage in stages:
         row = rows.get(stage.name, not_run(stage.name))
         if row.result == NOT_RUN:
             lines.append(f"{stage.name}: no recorded run")
-        elif row.result != "passed" or not is_later(row.commit, release):
+        elif not has_passed(row, tree.hash(stage)):
             lines.append(f"{stage.name}: {row.result} at {row.commit}, {row.date}")
     return lines
 
 
-def print_due(stages: list[Stage], release: str) -> None:
+def print_due(stages: list[Stage], tree: Tree) -> None:
     """Names the stages that should run before the next release."""
-    if lines := due(stages, release):
-        print(f"Soak stages without a pass since the last release ({release}); run `make soak`:")
+    if lines := due(stages, tree):
+        print("Soak stages without a pass of today's inputs; run `make soak`:")
         print("\n".join(f"  {line}" for line in lines))
     else:
-        print(f"Every soak stage has passed since the last release ({release}).")
+        print("Every soak stage has passed with today's inputs.")

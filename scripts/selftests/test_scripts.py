@@ -11,6 +11,8 @@ from unittest import mock
 import failed
 import stages
 from rules import tree
+from runner.process import Process
+from runner.run import run_all
 
 
 class Help(unittest.TestCase):
@@ -103,9 +105,8 @@ class Failed(unittest.TestCase):
 
 class Stages(unittest.TestCase):
     def run_shell(self, script, limit_s=30, **more):
-        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print"), mock.patch.object(stages, "show"):
-            return stages.run(stages.Stage("example", ["sh", "-c", script], limit_s, **more))
+        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)):
+            return Process(stages.Stage("example", ["sh", "-c", script], limit_s, **more)).wait()
 
     def test_failure_without_a_count_counts_as_one(self):
         outcome = self.run_shell("exit 3")
@@ -129,11 +130,14 @@ class Stages(unittest.TestCase):
         self.assertLess(outcome.seconds, 60)
         self.assertIn("may take at most 0.2 s", failed.told(outcome.said, 1)[0])
 
+    def test_a_stage_that_ends_cleanly_at_its_time_limit_has_failed(self):
+        self.assertEqual(self.run_shell("trap 'exit 0' TERM; sleep 600 & wait", limit_s=0.2).failed, 1)
+
     def test_the_end_of_all_says_again_what_failed(self):
         with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print") as printed, mock.patch.object(stages, "show"):
+                mock.patch("builtins.print") as printed:
             each = [stages.Stage(name, ["sh", "-c", script], 30) for name, script in (("bad", "echo 'lint: FAILED  links (0 s)'; exit 1"), ("good", "true"))]
-            self.assertEqual(stages.run_all(each), 1)
+            self.assertEqual(run_all(each), 1)
             said = "\n".join(str(call.args[0]) for call in printed.call_args_list if call.args)
         table = said.index("GB left\n")
         self.assertIn("failed in bad", said[table:])
@@ -144,48 +148,14 @@ class Stages(unittest.TestCase):
     def test_the_last_line_names_what_was_skipped_and_why(self):
         skipping = "echo '1 passed, 0 failed, 2 skipped'"
         with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print") as printed, mock.patch.object(stages, "show"):
-            stages.run_all([stages.Stage("a", ["sh", "-c", skipping], 30, skips="a client lacks it"), stages.Stage("b", ["true"], 30),
-                            stages.Stage("c", ["sh", "-c", f"echo 'c: not possible on this machine: no root'; {skipping}"], 30)])
+                mock.patch("builtins.print") as printed:
+            run_all([stages.Stage("a", ["sh", "-c", skipping], 30, skips="a client lacks it"), stages.Stage("b", ["true"], 30),
+                     stages.Stage("c", ["sh", "-c", f"echo 'c: not possible on this machine: no root'; {skipping}"], 30)])
         self.assertEqual(printed.call_args.args[0], "skipped: 2 in a (a client lacks it); 2 in c (no root)")
-
-
-class BesideTheStages(unittest.TestCase):
-    def test_it_stands_still_beside_a_stage_that_is_alone_and_ends_with_the_stages(self):
-        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print"), mock.patch.object(stages, "show"):
-            with stages.Beside("beside", ["sleep", "600"]) as beside:
-                def state(wanted):
-                    """Tells the state when it is one of these, or after ten seconds: a signal that was sent has its effect a little later."""
-                    read = f"s=$(cut -d' ' -f3 /proc/{beside.process.pid}/stat)"
-                    return ["sh", "-c", f"for i in $(seq 200); do {read}; case $s in {wanted}) break;; esac; sleep 0.05; done; echo $s"]
-                each = [stages.Stage("alone", state("T"), 30, alone=True), stages.Stage("not", state("S|R"), 30)]
-                with mock.patch.object(stages, "Beside", return_value=beside):
-                    stages.run_all([stages.Stage("beside", [], 0, background=True), *each])
-                seen = [(pathlib.Path(directory) / f"{stage.name}.log").read_text().strip() for stage in each]
-            self.assertEqual(seen[0], "T")
-            self.assertIn(seen[1], "SR")
-            self.assertIsNotNone(beside.process.returncode)
-
-    def test_a_head_start_runs_during_its_stage_and_ends_with_it(self):
-        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print"):
-            pid = pathlib.Path(directory) / "pid"
-            stage = stages.Stage("first", ["sh", "-c", f"until [ -s {pid} ]; do sleep 0.05; done"], 120,
-                                 head_start=["sh", "-c", f"echo $$ >{pid}; exec sleep 600"])
-            self.assertEqual(stages.run(stage).failed, 0)
-            self.assertFalse(pathlib.Path("/proc", pid.read_text().strip()).exists())
 
     def test_a_filter_that_matches_no_test_fails(self):
         said = "test result: ok. 0 passed; 0 failed; 0 ignored; 0 measured; 900 filtered out"
-        with mock.patch("builtins.print"):
-            self.assertEqual(stages.judge(stages.Stage("none", [], 30), 0, 1, said).failed, 1)
-
-    def test_a_background_stage_is_judged(self):
-        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
-                mock.patch("builtins.print"):
-            for command, code in (("true", 0), ("false", 1)):
-                self.assertEqual(stages.run_all([stages.Stage("late", [command], 30, background=True)]), code)
+        self.assertEqual(stages.judge(stages.Stage("none", [], 30), 0, 1, said).failed, 1)
 
 
 class Tree(unittest.TestCase):

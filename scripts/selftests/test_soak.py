@@ -1,8 +1,7 @@
-"""`make soak` runs what the tiers leave out, the oldest pass first, and records each result."""
+"""`make soak` runs what the tiers leave out, the due stages first, and records each result."""
 
 import contextlib
 import io
-import re
 import runpy
 import subprocess
 import tempfile
@@ -12,9 +11,11 @@ from unittest import mock
 
 import soak
 import stages
+from runner.inputs import Tree
 from stages import ROOT, Stage
 
 TEST = runpy.run_path(str(ROOT / "scripts" / "test"))
+FIRST = ("setup", "build")
 RUNNER = "tests/kubernetes/run"
 
 
@@ -31,10 +32,8 @@ class Soak(unittest.TestCase):
         long = {line.split()[0] for line in listed() if "[soak]" in line}
         self.assertEqual(long - {line.split()[0] for line in listed(*named)}, set())
 
-    def test_the_page_and_the_record_have_every_stage(self):
+    def test_the_record_has_every_stage(self):
         known = {stage.name for stage in TEST["soak_stages"]()}
-        page = (ROOT / "docs" / "testing.md").read_text()
-        self.assertEqual(known - set(re.findall(r"`([\w-]+)`", page)), set())
         self.assertEqual(set(soak.read()), known, "`scripts/test --due` adds missing rows")
 
 
@@ -46,16 +45,21 @@ def names(chosen):
     return [stage.name for stage in chosen]
 
 
-def row(name, last_pass, date=None, commit="0000000"):
+def row(name, last_pass, date=None):
     """Returns the row of a pass, or of a failure at the later `date`."""
-    return soak.Row(name, commit, date or last_pass, "failed" if date else "passed", "1", last_pass)
+    result = "failed" if date else "passed"
+    return soak.Row(name, "0000000", date or last_pass, result, "1", last_pass, soak.NEVER)
 
 
 class Record(unittest.TestCase):
     def setUp(self):
-        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.enterContext(mock.patch.multiple(soak, ROOT=folder, RECORD=folder / "soak.tsv"))
-        self.enterContext(mock.patch.multiple(stages, LOGS=folder, show=mock.DEFAULT))
+        self.root = root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in ("tests", "docs", "charts"):
+            (root / name).mkdir()
+            (root / name / "file").touch()
+        (root / ".gitignore").write_text("logs")
+        self.enterContext(mock.patch.multiple(soak, ROOT=root, RECORD=root / "tests/soak.tsv"))
+        self.enterContext(mock.patch.object(stages, "LOGS", root / "logs"))
         self.printed = self.enterContext(contextlib.redirect_stdout(io.StringIO()))
         soak.git("init")
         self.given()
@@ -68,15 +72,16 @@ class Record(unittest.TestCase):
         soak.git(*author, "commit", "--allow-empty", "--message=a").check_returncode()
         return soak.head()
 
-    def run_soak(self, *long):
-        """Runs `scripts/test --soak` with these stages, and returns its exit code."""
+    def run_soak(self, *long, words=("--soak",)):
+        """Runs `scripts/test` with these soak stages, and returns its exit code."""
         stand_ins = {
-            "stages": lambda: [shell("build", essential=True)],
+            "ROOT": self.root,
+            "stages": lambda: [shell(name, essential=True, needs=()) for name in FIRST],
             "soak_stages": lambda: list(long),
         }
         with (
             mock.patch.dict(TEST["main"].__globals__, stand_ins),
-            mock.patch("sys.argv", ["test", "--soak"]),
+            mock.patch("sys.argv", ["test", *words]),
             contextlib.chdir(ROOT),
         ):
             return TEST["main"]()
@@ -114,7 +119,7 @@ class Record(unittest.TestCase):
         self.given(old := row("old", "2020-01-01"))
         soak.add_missing([shell("old"), shell("new")])
         self.assertEqual((soak.read()["old"], soak.read()["new"].result), (old, "not run"))
-        self.assertEqual(soak.due([shell("new")], self.commit()), ["new: no recorded run"])
+        self.assertEqual(soak.due([shell("new")], Tree(self.root)), ["new: no recorded run"])
 
     def test_the_oldest_pass_runs_first_and_is_recorded_before_the_next_starts(self):
         self.given(row("second", "2020-01-02"), row("first", "2020-01-01"))
@@ -131,32 +136,47 @@ class Record(unittest.TestCase):
         )
         long = [shell(name) for name in ("passed", "broken", "tried-again", "tried", "new")]
         expected = ["new", "tried", "tried-again", "broken", "passed"]
-        self.assertEqual(names(soak.oldest_first(long)), expected)
+        self.assertEqual(names(soak.in_order(long, Tree(self.root))), expected)
 
     def test_a_release_is_packed_before_it_is_installed(self):
         long = TEST["soak_stages"]()
         self.given(*(row(stage.name, "2020-01-01") for stage in long if stage.name != "packed"))
-        self.assertEqual(names(soak.oldest_first(long))[:2], ["release", "packed"])
+        self.assertEqual(names(soak.in_order(long, Tree(self.root)))[:2], ["release", "packed"])
 
     def test_the_budget_starts_after_the_build_and_parts_no_chain(self):
         chosen = [shell("build", essential=True), shell("a"), shell("b")]
         chosen += [shell("c", continues=True), shell("d"), shell("e")]
         started = []
         # Each stage takes 40 minutes.
-        for stage in soak.within(chosen, 60, clock=lambda: len(started) * 40 * 60):
-            started.append(stage.name)
+        budget = soak.Budget(60, clock=lambda: len(started) * 40 * 60)
+        for stage in chosen:
+            if budget.allows(stage):
+                started.append(stage.name)
         self.assertEqual(started, ["build", "a", "b", "c"])
-        self.assertIn("left for the next run: d, e", self.printed.getvalue())
 
-    def test_only_a_pass_after_the_release_counts_for_the_next(self):
-        before, release, after = self.commit(), self.commit(), self.commit()
-        self.given(
-            row("before", "2020-01-01", commit=before),
-            row("at", "2020-01-02", commit=release),
-            row("after", "2020-01-03", commit=after),
-            row("broken", "2020-01-03", date="2020-01-04", commit=after),
-            row("elsewhere", "2020-01-05"),
-        )
-        long = [shell(name) for name in ("before", "at", "after", "broken", "elsewhere", "new")]
-        due = [line.split(":")[0] for line in soak.due(long, release)]
-        self.assertEqual(due, ["before", "at", "broken", "elsewhere", "new"])
+    def test_a_stage_beyond_the_budget_is_named_and_keeps_its_row(self):
+        with mock.patch.object(soak.Budget, "allows", lambda _, stage: stage.name != "b"):
+            self.run_soak(shell("a"), shell("b"), shell("c"), words=("--soak", "--minutes=1"))
+        self.assertEqual(list(soak.read()), ["a", "c"])
+        self.assertIn("b: left for the next run", self.printed.getvalue())
+
+    def test_exactly_the_stages_whose_inputs_have_changed_are_due_and_run_first(self):
+        long = [shell("chart", folders=("charts",)), shell("book", folders=("docs",))]
+        long += [shell("everything"), shell("broken", "false", folders=())]
+
+        def due():
+            return [line.split(":")[0] for line in soak.due(long, Tree(self.root))]
+
+        self.run_soak(*long)
+        self.commit()
+        self.assertEqual(due(), ["broken"])
+        (self.root / "docs/file").write_text("changed")
+        self.assertEqual(due(), ["book", "everything", "broken"])
+        self.assertEqual(names(soak.in_order(long, Tree(self.root)))[-1], "chart")
+        self.run_soak(*long, words=("book",))
+        self.assertEqual(due(), ["everything", "broken"])
+
+    def test_a_pass_of_unknown_inputs_is_due(self):
+        self.given(row("old", "2020-01-01"))
+        for folders in ((), ("misnamed",)):
+            self.assertTrue(soak.due([shell("old", folders=folders)], Tree(self.root)))

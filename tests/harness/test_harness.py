@@ -6,6 +6,7 @@ import sys
 
 import pytest
 import stages
+from runner.process import Process
 
 from harness import LIMIT_S, ROOT, command
 
@@ -47,10 +48,10 @@ def test_a_stage_is_judged_by_its_own_report(sample, folder, monkeypatch, capfd)
     monkeypatch.setattr(stages, "LOGS", folder)
     report = folder / "report.xml"
     words = [*sample, f"--junitxml={report}"]
-    outcome = stages.run(stages.Stage("sample", words, LIMIT_S, env=PLAIN, report=report))
+    outcome = Process(stages.Stage("sample", words, LIMIT_S, env=PLAIN, report=report)).wait()
     assert (outcome.passed, outcome.failed, outcome.skipped) == (1, 2, 1)
     assert outcome.skip_reason == "no moon"
-    silent = stages.run(stages.Stage("sample", ["true"], LIMIT_S, report=report))
+    silent = Process(stages.Stage("sample", ["true"], LIMIT_S, report=report)).wait()
     assert (silent.passed, silent.failed) == (0, 1)
     stages.tell_failed([outcome])
     assert "  test_sample test_bad\n      assert 1 == 2\n" in capfd.readouterr().out

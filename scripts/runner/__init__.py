@@ -1,0 +1,1 @@
+"""Runs stages side by side, and only those whose inputs have changed."""
