@@ -51,7 +51,7 @@ def table(results: list[Result], first: Sample, last: Sample) -> str:
     ordered = sorted(results, key=lambda result: (result.start or first).at)
     lines = [line("stage", *HEADINGS, *HEADINGS_OF_CORES, "GB left")]
     lines += [row(result, first) for result in ordered]
-    of_stages = sum(result.outcome.cpu_seconds for result in results)
+    of_stages = sum(result.outcome.cpu_seconds for result in results if result.start)
     of_machine = last.busy + last.spare - first.busy - first.spare
     lines.append(line("all", *[""] * 5, round(last.at - first.at), round(of_stages)))
     lines.append(line("other processes", *[""] * 6, round(max(of_machine - of_stages, 0))))
