@@ -103,6 +103,11 @@ pub trait Changer: Send + Sync + 'static {
         None
     }
 
+    /// Returns the time that a lease has left at its broker, if that can be found out quickly.
+    async fn left_ms(&self, _group: &str, _topic: &str, _handle: &ReceiptHandle) -> Option<i64> {
+        None
+    }
+
     /// Looks up a delivery's message id for logging.
     async fn message_id(&self, _topic: &str, _handle: &ReceiptHandle) -> Option<String> {
         None

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::{StreamExt as _, stream};
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::handle::ReceiptHandle;
@@ -15,6 +16,8 @@ use crate::batching::LeaseChange;
 
 /// Results applied per lock acquisition, so that acks never wait long.
 const SETTLE_AT_ONCE: usize = 256;
+/// The most questions about the deadlines of one batch that are open at a time.
+const LOOKUPS_AT_ONCE: usize = 32;
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
     loop {
@@ -68,7 +71,9 @@ async fn call(
     let mut delays = HashMap::new();
     for (item, asked) in batch.batch.items.iter().zip(&mut batch.asked) {
         *asked = match item.invisibility {
-            Invisibility::For(invisible_ms) => Some(invisible_ms),
+            Invisibility::For(invisible_ms) | Invisibility::AtLeast(invisible_ms) => {
+                Some(invisible_ms)
+            }
             Invisibility::Forever => None,
             Invisibility::Backoff(times) => match delays.get(&times) {
                 Some(delay) => *delay,
@@ -81,6 +86,7 @@ async fn call(
             },
         };
     }
+    keep_later_deadlines(batch, changer).await;
     let with_duration = batch.batch.items.iter().zip(&batch.asked);
     let changes = with_duration
         .filter_map(|(item, asked)| {
@@ -110,6 +116,23 @@ async fn call(
         None => Err(ChangeError::Refused),
     };
     items.iter().zip(&batch.asked).map(result).collect()
+}
+
+/// Raises the durations that would shorten a lease.
+///
+/// With renewal off, `waybill lease extend` is how an administrator saves a long job. This sidecar
+/// does not hear of that, and its own extension would undo it.
+async fn keep_later_deadlines(batch: &mut InFlight, changer: &dyn Changer) {
+    let Batch { group, topic, items, .. } = &batch.batch;
+    let mut lookups = Vec::new();
+    for (item, asked) in items.iter().zip(&mut batch.asked) {
+        if let Invisibility::AtLeast(_) = item.invisibility {
+            lookups.push(async move {
+                *asked = changer.left_ms(group, topic, &item.handle).await.max(*asked);
+            });
+        }
+    }
+    stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).count().await;
 }
 
 /// A request whose items are settled exactly once, even if its task panics or is dropped.

@@ -21,7 +21,8 @@ use super::{
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
     types::{
-        DrainPolicy, DrainReport, Holder, Offer, ReceivedLease, Registration, RenewalRule, Stats,
+        DrainPolicy, DrainReport, Holder, InheritedLease, Offer, ReceivedLease, Registration,
+        RenewalRule, Stats,
     },
 };
 use crate::batching::Cause;
@@ -134,6 +135,14 @@ impl Receipts {
         let leases = offered.iter().filter(adopt).count();
         if leases > 0 {
             tracing::info!(leases, "adopted leases that another sidecar delivered");
+        }
+        self.shared.notify_overload();
+    }
+
+    /// Tracks leases that another sidecar delivered with renewal off.
+    pub(crate) fn inherit_leases(&self, client: &str, group: &str, leases: &[InheritedLease]) {
+        for lease in leases {
+            self.shared.with(|core, now| core.inherit_lease(now, client, group, lease));
         }
         self.shared.notify_overload();
     }
@@ -362,8 +371,14 @@ impl Receipts {
     ) -> Ticket {
         let Some((mut operation, mut wait)) = self.shared.begin(holder, &client_handle, intent)
         else {
+            if intent == Intent::Finish || nack.is_some() {
+                let pop_time = client_handle.pop_time;
+                self.shared.with(|core, now| core.record_untracked_end(now, holder, pop_time));
+            }
             return Ticket::of_unknown(client_handle);
         };
+        // An inherited lease is tracked without its log position, which a forward needs.
+        let position = client_handle.commit_log_offset;
         let id = operation.id;
         // Create the ticket before waiting, so that cancelling the call unblocks the handle.
         let mut ticket = Ticket::waiting(self.shared.clone(), operation.clone(), nack);
@@ -375,6 +390,7 @@ impl Receipts {
             };
             (operation, wait) = again;
         }
+        operation.handle.commit_log_offset = operation.handle.commit_log_offset.or(position);
         ticket.enter(intent, operation.handle);
         ticket
     }

@@ -16,8 +16,11 @@ pub enum RenewalRule {
 pub enum Mode {
     /// A short lease that is renewed while the client has the message.
     Renew,
-    /// One long lease that is never renewed, but is released if the client leaves.
+    /// One long lease, which is extended only for the job's time in the client's buffer. It is
+    /// released if the client leaves.
     Keep,
+    /// Like [`Mode::Keep`], but this sidecar does not release it.
+    Passive,
 }
 
 /// The holder of a lease. The topic is the one the client requested, never a retry topic.
@@ -42,6 +45,19 @@ pub struct ReceivedLease {
     pub reconsume_times: i32,
     /// The mode chosen by [`initial_lease`](super::initial_lease).
     pub mode: Mode,
+}
+
+/// A lease that another sidecar delivered with renewal off, and that nobody has changed since.
+#[derive(Clone, Debug)]
+pub struct InheritedLease {
+    /// The topic.
+    pub topic: String,
+    /// A handle of the delivery, whose invisible time is the length of the lease.
+    pub handle: ReceiptHandle,
+    /// The number of earlier deliveries.
+    pub reconsume_times: i32,
+    /// The time until its deadline.
+    pub left_ms: i64,
 }
 
 /// The result of one `register` call.
@@ -111,7 +127,7 @@ pub struct DrainReport {
 pub struct Stats {
     /// All tracked handles.
     pub tracked: u64,
-    /// Handles in [`Mode::Keep`].
+    /// Handles in [`Mode::Keep`] or [`Mode::Passive`].
     pub kept: u64,
     /// Handles whose renewal failed permanently.
     pub gave_up: u64,

@@ -13,6 +13,8 @@ pub enum Intake {
     PoolWithoutDrain,
     /// A pool whose client stops retrying an ack after some minutes without a sidecar.
     PoolWithLossyAcks,
+    /// A pool whose client times its own leases, and drops the jobs that expire in its buffer.
+    PoolWithDeadlines,
     /// It begins all of them at once, so only its slots keep it from overload.
     Unbounded,
     /// It asks only for jobs that it can begin, and its acks may reach any sidecar.
@@ -43,39 +45,21 @@ pub struct Demand {
     pub is_serial: bool,
     /// What the client does with the messages.
     pub intake: Intake,
-    /// The invisible duration, if nobody renews the leases.
-    pub unrenewed_ms: Option<i64>,
 }
 
 impl Demand {
-    /// Asks for unordered messages with renewed leases, for a pool of threads with one source.
+    /// Asks for unordered messages, for a pool of threads with one source.
     #[must_use]
     pub fn new(slots: Slots, messages: usize) -> Self {
-        Self {
-            slots,
-            messages,
-            source: 0,
-            attempt: None,
-            is_serial: false,
-            intake: Intake::Pool,
-            unrenewed_ms: None,
-        }
-    }
-
-    /// Returns whether the polls of all sources together must never exceed the slots.
-    pub(crate) fn is_strict(&self) -> bool {
-        matches!(self.slots, Slots::Exact(_)) || self.buffer_lease_ms().is_some()
-    }
-
-    /// Returns the invisible duration, if `auto` has to keep it from passing in a buffer.
-    pub(super) fn buffer_lease_ms(&self) -> Option<i64> {
-        self.unrenewed_ms.filter(|_| self.slots == Slots::Auto && self.intake != Intake::Unbounded)
+        Self { slots, messages, source: 0, attempt: None, is_serial: false, intake: Intake::Pool }
     }
 
     /// Returns whether a high guess could do harm, whatever the broker says about the group.
     pub(super) fn needs_caution(&self) -> bool {
-        matches!(self.intake, Intake::PoolWithoutDrain | Intake::Unbounded)
-            || self.unrenewed_ms.is_some()
+        matches!(
+            self.intake,
+            Intake::PoolWithoutDrain | Intake::PoolWithDeadlines | Intake::Unbounded
+        )
     }
 }
 

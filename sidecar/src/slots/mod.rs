@@ -6,7 +6,6 @@
 //! - `demand`: what a poll asks for and gets
 //! - `member`: the slots of one consumer (pure)
 //! - `window`: their number under `auto` (pure)
-//! - `unrenewed`: the bound on that number while nobody renews the leases (pure)
 //! - `serial`: the size of a pop whose jobs run one after the other (pure)
 //! - `stated`: the number that a consumer may state instead
 //! - `table`: all consumers, and the guards of polls and acks
@@ -16,7 +15,6 @@ mod member;
 mod serial;
 pub mod stated;
 mod table;
-mod unrenewed;
 mod window;
 
 pub use self::demand::{Demand, Grant, Intake, LeaseKey};

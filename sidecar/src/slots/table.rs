@@ -99,8 +99,7 @@ impl SlotTable {
 
     /// Puts a poll in line for its consumer's slots.
     pub(crate) fn open(&self, holder: Holder<'_>, demand: Demand) -> SlotPoll {
-        let member =
-            self.find(holder.client, holder.group).unwrap_or_else(|| self.add(holder, demand));
+        let member = self.find(holder.client, holder.group).unwrap_or_else(|| self.add(holder));
         let wakeup = Arc::new(Notify::new());
         let (id, threads) = {
             let (member, wakeups) = &mut *member.state.lock();
@@ -160,7 +159,7 @@ impl SlotTable {
     pub(crate) fn withdraw(&self, holder: Holder<'_>, handles: &[ReceiptHandle]) {
         if let Some(shared) = self.find(holder.client, holder.group) {
             let keys = handles.iter().map(|handle| LeaseKey::of(holder.topic, handle));
-            shared.with(|member, now| keys.for_each(|key| member.withdraw(now, key)));
+            shared.with(|member, _| keys.for_each(|key| member.withdraw(key)));
         }
     }
 
@@ -180,7 +179,7 @@ impl SlotTable {
         self.groups.lock().by_name.get(group)?.members.get(client).cloned()
     }
 
-    fn add(&self, holder: Holder<'_>, demand: Demand) -> Arc<SharedMember> {
+    fn add(&self, holder: Holder<'_>) -> Arc<SharedMember> {
         let (now, groups) = (elapsed_ms(self.started), &mut *self.groups.lock());
         if now - groups.swept_ms >= SWEEP_MS || groups.members >= MEMBERS_MAX {
             groups.sweep(now);
@@ -188,14 +187,6 @@ impl SlotTable {
         groups.members += 1;
         self.is_used.store(true, Ordering::Relaxed);
         let group = groups.by_name.entry(holder.group.into()).or_default();
-        if group.members.is_empty() && demand.buffer_lease_ms().is_some() {
-            tracing::warn!(
-                group = holder.group,
-                "with renewal off and slots auto, a worker begins with one job, and a job that is \
-                 far longer than earlier ones can make buffered jobs run twice; run `waybill group \
-                 update GROUP --slots N`, with N the threads of one worker"
-            );
-        }
         let member = Member::new(now, group.threads.unwrap_or(DEFAULT_THREADS));
         let shared = SharedMember { started: self.started, state: (member, HashMap::new()).into() };
         Arc::clone(group.members.entry(holder.client.into()).or_insert(Arc::new(shared)))
@@ -361,6 +352,11 @@ pub(crate) struct PendingRecount {
 }
 
 impl PendingRecount {
+    /// Returns whether the consumer may have leases that came through another sidecar.
+    pub(crate) fn is_arrival(&self) -> bool {
+        self.recount.arrival.is_some()
+    }
+
     /// Returns whether this sidecar will see the ack that frees the slot of a cancelled job.
     pub(crate) fn sees_acks(&self) -> bool {
         self.recount.arrival.is_none() && self.intake != Intake::OnDemand

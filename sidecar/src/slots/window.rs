@@ -134,11 +134,6 @@ impl Window {
         LARGE_POOL.saturating_sub(reserved).max(DEFAULT_THREADS).max(proven)
     }
 
-    /// Returns the most jobs seen side by side.
-    pub(super) fn parallel(&self) -> usize {
-        self.parallel
-    }
-
     /// Returns the part of the slots that stands for the rate.
     pub(super) fn rate_slots(&self, now: i64, open: usize) -> usize {
         self.size(now, open).saturating_sub(self.base(now, open))

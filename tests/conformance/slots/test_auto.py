@@ -83,7 +83,13 @@ def test_no_job_runs_twice_with_renewal_off(queue, kind, threads, jobs):
     for _ in range(2):
         queue.worker(kind, threads=threads, work_s=8)
     queue.assert_each_runs_once(jobs)
-    assert queue.sidecar.log.read_text().count("--slots N") == 1
+
+
+@pytest.mark.parametrize("kind", ["python", "java"])
+def test_all_threads_begin_a_job_with_renewal_off(queue, kind):
+    queue.fill(20, "--renew", "off")
+    queue.worker(kind, threads=20, hold=True)
+    until("20 jobs run", lambda: len(queue.runs()) == 20)
 
 
 @pytest.mark.parametrize("kind", ["python", "java"])

@@ -1,5 +1,8 @@
 //! Asks a broker whether a delivery is still leased.
 
+use std::time::Duration;
+
+use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::{
     ChangedBy, Command, HOLDER_ENDS_IN_MS, JsonBody as _,
     admin::{LeaseList, LeaseView},
@@ -10,6 +13,9 @@ use crate::backend::error::{BackendError, Subject, from_response, unreadable};
 use crate::backend::service::MessageService;
 use crate::backend::types::LeaseRef;
 
+/// The wait for a deadline. The extension that depends on it has only seconds left.
+const DEADLINE_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl MessageService {
     /// Checks that a delivery is still leased, and changes nothing. Returns the milliseconds until
     /// its holder is killed, if the broker has been told.
@@ -18,11 +24,7 @@ impl MessageService {
     /// `InvalidReceiptHandle` if the lease has ended, and `NotSupported` with Apache's broker.
     pub(crate) async fn check_lease(&self, lease: &LeaseRef) -> Result<Option<u64>, BackendError> {
         let LeaseRef { group, topic, handle } = lease;
-        let mut request = Command::request(own::LIST_LEASES);
-        request.ext.set("consumerGroup", group);
-        request.ext.set("topic", topic);
-        request.ext.set_number("queueId", handle.queue_id);
-        request.ext.set_number("offset", handle.offset);
+        let mut request = lease_query(group, topic, handle);
         request.ext.set_number("popTime", handle.pop_time);
         self.add_uptime(&mut request);
         let answer =
@@ -45,6 +47,33 @@ impl MessageService {
             false => Err(BackendError::InvalidReceiptHandle("its lease has ended".to_owned())),
         }
     }
+
+    /// Returns the time until a lease's deadline, or `None` if its broker does not say.
+    pub(super) async fn lease_left_ms(
+        &self,
+        group: &str,
+        topic: &str,
+        handle: &ReceiptHandle,
+    ) -> Option<i64> {
+        if !self.inner.features.was_waybill(&handle.broker_name) {
+            return None;
+        }
+        let request = lease_query(group, topic, handle);
+        let answer = self.call(&handle.broker_name, topic, request, DEADLINE_TIMEOUT).await.ok()?;
+        let list = LeaseList::from_json(&answer.body).ok()?;
+        let view = list.leases.iter().find(|view| view.pop_time == handle.pop_time)?;
+        if is_released(view) { None } else { Some(view.deadline.saturating_sub(list.now)) }
+    }
+}
+
+/// Builds the request that lists the lease of one message.
+fn lease_query(group: &str, topic: &str, handle: &ReceiptHandle) -> Command {
+    let mut request = Command::request(own::LIST_LEASES);
+    request.ext.set("consumerGroup", group);
+    request.ext.set("topic", topic);
+    request.ext.set_number("queueId", handle.queue_id);
+    request.ext.set_number("offset", handle.offset);
+    request
 }
 
 /// Returns whether the deadline is only a retry delay.

@@ -66,6 +66,10 @@ impl Changer for MessageService {
         self.work_limit_of_group(group)
     }
 
+    async fn left_ms(&self, group: &str, topic: &str, handle: &ReceiptHandle) -> Option<i64> {
+        self.lease_left_ms(group, topic, handle).await
+    }
+
     async fn message_id(&self, topic: &str, handle: &ReceiptHandle) -> Option<String> {
         self.message_id_at(topic, handle).await
     }

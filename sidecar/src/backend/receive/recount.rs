@@ -1,10 +1,12 @@
 //! Compares a consumer's occupied slots with the leases that brokers list for it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
+use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS, REVOKED_MEMBERS};
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
@@ -13,10 +15,13 @@ use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
 use super::silence::ANSWER_TIMEOUT;
 use crate::backend::service::MessageService;
 use crate::backend::types::PopRequest;
+use crate::receipts::{InheritedLease, Receipts};
 use crate::slots::{Intake, LeaseKey, PendingRecount, SlotTable, hash};
 
 /// The time that a broker has to list a consumer's leases. Clients allow 3 s beyond a poll.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A broker shortens an invisible time by as much as its pop time runs ahead of the clock.
+const POP_AHEAD_MS: i64 = 1_000;
 
 /// What one broker knows about a consumer's slots.
 #[derive(Default)]
@@ -38,7 +43,14 @@ impl MessageService {
     }
 
     /// Asks all brokers for the leases of the consumer that makes `request`.
-    pub(crate) fn spawn_recount(&self, request: &PopRequest, due: PendingRecount) {
+    ///
+    /// `heir` gets the leases that were delivered on the terms of that request.
+    pub(crate) fn spawn_recount(
+        &self,
+        request: &Arc<PopRequest>,
+        due: PendingRecount,
+        heir: Option<Receipts>,
+    ) {
         let mut command = Command::request(own::LIST_LEASES);
         command.ext.set("consumerGroup", request.group.as_str());
         command.ext.set("clientId", request.client_id.as_str());
@@ -52,6 +64,7 @@ impl MessageService {
         }
         self.add_uptime(&mut command);
         let service = self.clone();
+        let request = Arc::clone(request);
         tokio::spawn(async move {
             let brokers = service.watching_brokers().await;
             let lists =
@@ -65,6 +78,10 @@ impl MessageService {
                 let Some(BrokerCount { list, epoch, revoked_jobs, .. }) = count else { continue };
                 for (topic, queue, offset, pop) in revoked_jobs.iter().filter(|_| keeps_revoked) {
                     live.push((LeaseKey::new(broker, topic, (*queue, *offset, *pop)), i64::MAX));
+                }
+                if let Some(heir) = &heir {
+                    let leases = unchanged_leases(broker, &list, request.invisible_ms);
+                    heir.inherit_leases(&request.client_id, &request.group, &leases);
                 }
                 highest = highest.max(epoch);
                 answered.extend((!list.truncated).then(|| hash(broker)));
@@ -120,6 +137,32 @@ fn have_all_revoked_jobs(counts: &[Option<BrokerCount>]) -> bool {
     let members = views.clone().map(|(members, _)| *members).max().unwrap_or(0);
     let affected: BTreeSet<_> = views.flat_map(|(_, hashes)| hashes).collect();
     members > 1 && affected.len() >= members
+}
+
+/// Returns the live leases that began with at least `length_ms` and were never changed.
+fn unchanged_leases(broker: &str, list: &LeaseList, length_ms: i64) -> Vec<InheritedLease> {
+    let is_unchanged = |lease: &&LeaseView| {
+        lease.changes == 0
+            && lease.deadline > list.now
+            && lease.invisible_time >= length_ms.saturating_sub(POP_AHEAD_MS)
+    };
+    let inherited = |lease: &LeaseView| InheritedLease {
+        topic: lease.topic.clone(),
+        handle: ReceiptHandle {
+            start_offset: lease.offset.cast_signed(),
+            pop_time: lease.pop_time,
+            invisible_time: length_ms,
+            revive_queue_id: 0,
+            topic_type: TopicType::Normal,
+            broker_name: broker.to_owned(),
+            queue_id: lease.queue_id.cast_signed(),
+            offset: lease.offset.cast_signed(),
+            commit_log_offset: None,
+        },
+        reconsume_times: lease.attempts.saturating_sub(1).cast_signed(),
+        left_ms: lease.deadline.saturating_sub(list.now),
+    };
+    list.leases.iter().filter(is_unchanged).map(inherited).collect()
 }
 
 /// Returns whether a lease has neither expired nor been released.

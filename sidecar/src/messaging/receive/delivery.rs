@@ -21,6 +21,11 @@ pub(super) struct LeaseTerms {
 }
 
 impl LeaseTerms {
+    /// Returns whether this sidecar releases the leases of a client that leaves.
+    pub(super) fn is_released_here(self) -> bool {
+        matches!(self.mode, Some(Mode::Renew | Mode::Keep))
+    }
+
     /// Returns the invisible duration, unless this sidecar renews the leases.
     pub(super) fn unrenewed_ms(self) -> Option<i64> {
         (self.mode != Some(Mode::Renew)).then_some(self.invisible_ms)

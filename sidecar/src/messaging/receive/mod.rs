@@ -197,7 +197,8 @@ impl Messaging {
         let generation = self.messages.introduce(&self.sessions, &member, &pop);
         let demand = demand(&pop, profile, terms, receive.intake, receive.anywhere);
         let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
-        let mut source = RoutedSource::new(self, &pop, receive.anywhere, profile.concurrency);
+        let mut source =
+            RoutedSource::new(self, &pop, terms.lease, receive.anywhere, profile.concurrency);
         let needs = permissions::consuming(&pop.topic, &pop.group);
         let mut memory = None;
         // A cancelled pop releases any messages it gets.
@@ -227,7 +228,8 @@ impl Messaging {
         drop(call);
         let popped = self.check_answer(caller, answer, deadline).await?;
         member.popped_in = Some(generation);
-        let is_watched = receive.discards_while_stopping && !singly && terms.lease.mode.is_some();
+        let is_watched =
+            receive.discards_while_stopping && !singly && terms.lease.is_released_here();
         let sorter = MessageSorter {
             context: self,
             pop: &pop,
@@ -376,7 +378,7 @@ fn demand(
     intake: Intake,
     anywhere: bool,
 ) -> Demand {
-    let (slots, unrenewed_ms) = (terms.slots, terms.lease.unrenewed_ms());
+    let slots = terms.slots;
     let messages = usize::try_from(pop.max_messages).unwrap_or(1);
     if slots == Slots::Unlimited {
         // Only the slot table reads the hashes.
@@ -388,5 +390,5 @@ fn demand(
         profile.buffers || (profile.concurrency.is_some() && !is_session(&pop.client_id));
     let is_serial = has_pool && (pop.fifo || pop.is_lite);
     let attempt = pop.attempt_id.as_ref().map(hash);
-    Demand { slots, messages, source, attempt, is_serial, intake, unrenewed_ms }
+    Demand { slots, messages, source, attempt, is_serial, intake }
 }

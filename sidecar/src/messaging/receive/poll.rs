@@ -123,9 +123,9 @@ impl<'a> LongPoll<'a> {
     }
 
     /// Returns whether a pop that waited at one broker could keep a turn, or slots, from the
-    /// messages of others. Unless the slots are strict, the sources divide them instead.
+    /// messages of others. Under `auto`, the sources divide them instead.
     pub(super) fn is_contended(&self) -> bool {
-        self.takes_turns || self.demand.is_strict()
+        self.takes_turns || matches!(self.demand.slots, Slots::Exact(_))
     }
 
     /// Returns whether the receive waits to its end while brokers fail. Turns that a number of

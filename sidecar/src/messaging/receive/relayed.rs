@@ -18,7 +18,7 @@ use crate::backend::receive::pop_response::{shortfall, usage_after_pop};
 use crate::clients::MemberTerms;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
-use crate::slots::{Demand, Grant, LeaseKey, PendingRecount, hash, stated};
+use crate::slots::{Demand, Grant, Intake, LeaseKey, PendingRecount, hash, stated};
 
 /// The shortest interval between two watches, in case a broker keeps answering at once.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -104,7 +104,7 @@ impl Messaging {
         let demand = Demand {
             source,
             is_serial,
-            unrenewed_ms: terms.unrenewed_ms(),
+            intake: if mode.is_some() { Intake::Pool } else { Intake::PoolWithDeadlines },
             ..Demand::new(slots, receive.max_messages)
         };
         let mut poll = LongPoll::open(&self.messages, holder, demand, limits, deadline);

@@ -14,11 +14,13 @@ use waybill_protocol::remoting::turns::LoadQuery;
 use waybill_schedule::{Shortfall, Step};
 
 use super::by_age::AgeOrder;
+use super::delivery::LeaseTerms;
 use super::poll::{LongPoll, PollStep, PopSource};
 use crate::backend::receive::{permit::PopPermit, watch::RETRY};
 use crate::backend::routes::TopicRoute;
 use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
 use crate::messaging::Messaging;
+use crate::receipts::Mode;
 use crate::slots::{Grant, PendingRecount, SlotPoll};
 
 /// The pause after a failed pop. The next turn may choose the same broker, which fails at once.
@@ -35,6 +37,7 @@ const LOOKUP_SLACK_MS: i64 = 500;
 pub(super) struct RoutedSource<'a> {
     core: &'a Messaging,
     request: &'a Arc<PopRequest>,
+    lease: LeaseTerms,
     /// The receive allows other brokers than the one that it names.
     anywhere: bool,
     /// The jobs that the consumer says it runs at once.
@@ -49,12 +52,14 @@ impl<'a> RoutedSource<'a> {
     pub(super) fn new(
         core: &'a Messaging,
         request: &'a Arc<PopRequest>,
+        lease: LeaseTerms,
         anywhere: bool,
         concurrency: Option<u16>,
     ) -> Self {
         Self {
             core,
             request,
+            lease,
             anywhere,
             concurrency,
             ages: None,
@@ -149,7 +154,11 @@ impl PopSource for RoutedSource<'_> {
     }
 
     fn recount(&self, due: PendingRecount) {
-        self.core.messages.spawn_recount(self.request, due);
+        // Brokers offer only renewed leases for adoption. This count finds the others.
+        let is_unrenewed = matches!(self.lease.mode, Some(Mode::Keep | Mode::Passive));
+        let heir =
+            if is_unrenewed && due.is_arrival() { Some(self.core.receipts.clone()) } else { None };
+        self.core.messages.spawn_recount(self.request, due, heir);
     }
 
     fn stop_watching(&mut self) {

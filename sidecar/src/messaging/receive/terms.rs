@@ -83,7 +83,7 @@ impl ReceiveTerms {
         // Only gRPC clients have settings, which spares their receives the parsing.
         let is_session = profile.settings.is_none() && is_session(client);
         let rule = if is_session { RenewalRule::Always } else { RenewalRule::Configured };
-        let lease = source.terms(rule, group, config);
+        let mut lease = source.terms(rule, group, config);
         let buffers = profile.buffers && matches!(source, LeaseSource::Sidecar { .. });
         let configured = if profile.buffers { stated::configured(config) } else { None };
         // A session keeps to its own number, and no single sidecar sees all its acks.
@@ -93,6 +93,10 @@ impl ReceiveTerms {
             Slots::Auto if !buffers => Slots::Unlimited,
             slots => slots,
         };
+        // With `enableProxyAutoRenew` off, `auto` still fills a buffer, where no lease may expire.
+        if slots == Slots::Auto && lease.mode.is_none() {
+            lease.mode = Some(Mode::Passive);
+        }
         Self { lease, slots, limits: GroupLimits::of(&group.attributes) }
     }
 

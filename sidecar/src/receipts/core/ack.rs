@@ -118,7 +118,11 @@ impl ReceiptTable {
         let (handle, let_go) = match outcome {
             ChangeOutcome::Extended(handle) => (handle, false),
             ChangeOutcome::Relinquished(handle) => (handle, true),
-            ChangeOutcome::Gone => return self.drop_entry(slot, DropReason::Gone),
+            ChangeOutcome::Gone => {
+                // The failure of a cancelled job frees a thread like any other.
+                self.record_completion(now, slot);
+                return self.drop_entry(slot, DropReason::Gone);
+            }
             ChangeOutcome::Failed => return self.end_operation(now, slot),
             ChangeOutcome::NackPending => {
                 self.queue_nack(now, slot, sent_at.saturating_add(invisible_ms));

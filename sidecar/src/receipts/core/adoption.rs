@@ -62,6 +62,15 @@ impl ReceiptTable {
         let Ok(handle) = lease.handle.parse::<ReceiptHandle>() else { return false };
         let holder = Holder { client: &lease.client, group: &lease.group, topic: &lease.topic };
         let deadline = now.saturating_add(lease.left_ms.max(TRANSIT_MS));
+        // After a flip of the switch, a renewed lease can look like one that never is, and so be
+        // inherited. The broker's offer corrects that, unless our own extension has caused it.
+        if let Some(slot) = self.find_delivery(holder, &handle)
+            && self.adopted_start(slot).is_some()
+            && !self.first_lengths.contains_key(&slot)
+            && self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Keep)
+        {
+            self.drop_entry(slot, DropReason::Replaced);
+        }
         if let Some(slot) = self.find_delivery(holder, &handle) {
             // Another sidecar's renewal may have set an earlier deadline than this one's.
             if self.entries.get(slot).is_some_and(|entry| {
@@ -143,7 +152,7 @@ impl ReceiptTable {
         if self.adopted.is_empty() { None } else { self.adopted.get(&slot).copied() }
     }
 
-    fn set_deadline(&mut self, now: i64, slot: u32, deadline: i64) {
+    pub(super) fn set_deadline(&mut self, now: i64, slot: u32, deadline: i64) {
         self.unschedule(slot);
         if let Some(entry) = self.entries.get_mut(slot) {
             entry.deadline = deadline;

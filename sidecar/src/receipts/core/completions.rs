@@ -15,6 +15,11 @@ impl DeliveryOrder {
         Self(now.max(self.0.saturating_add(1)))
     }
 
+    /// Returns the order just before this one.
+    pub(super) fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
     /// Returns the time in milliseconds.
     pub(super) fn at(self) -> i64 {
         i64::try_from(self.0 >> Self::WITHIN_BITS).unwrap_or(i64::MAX)

@@ -33,7 +33,7 @@ pub(super) struct Target {
 pub(super) enum DueAction {
     /// Extend the lease.
     Renew,
-    /// No action, but the lease is released if the client leaves.
+    /// No action, unless the job has waited in a buffer.
     Keep,
     /// Renewal failed permanently. Like `Keep`, but the client loses the message at the deadline.
     RenewalFailed,
@@ -52,7 +52,7 @@ impl DueAction {
     pub(super) fn of(mode: Mode) -> Self {
         match mode {
             Mode::Renew => Self::Renew,
-            Mode::Keep => Self::Keep,
+            Mode::Keep | Mode::Passive => Self::Keep,
         }
     }
 
@@ -197,6 +197,11 @@ impl TrackedLease {
         self.invisible_time = handle.invisible_time;
         self.revive_queue_id = handle.revive_queue_id;
         self.commit_log_offset = handle.commit_log_offset.unwrap_or(NO_COMMIT_LOG_OFFSET);
+    }
+
+    /// Returns the invisible duration of the newest handle.
+    pub(super) fn invisible_ms(&self) -> i64 {
+        self.invisible_time
     }
 
     /// Returns the newest handle.

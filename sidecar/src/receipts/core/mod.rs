@@ -19,6 +19,7 @@
 
 mod ack;
 mod adoption;
+mod buffer_time;
 mod completions;
 mod counters;
 mod entry;
@@ -117,6 +118,8 @@ pub struct ReceiptTable {
     nack_causes: HashMap<u32, Cause>,
     /// The time from which the work on each adopted lease counts, by slot. May be negative.
     adopted: HashMap<u32, i64>,
+    /// The length at delivery of each lease that was extended for its time in a buffer, by slot.
+    first_lengths: HashMap<u32, i64>,
     /// Deliveries up to this time have been passed on for confirmation.
     confirmed_until: i64,
     /// Leases that exceeded the processing time limit and are not logged yet.
@@ -148,6 +151,7 @@ impl ReceiptTable {
             nacks: HashMap::new(),
             nack_causes: HashMap::new(),
             adopted: HashMap::new(),
+            first_lengths: HashMap::new(),
             confirmed_until: i64::MIN,
             outlived: Vec::new(),
             isolated: IsolatedClients::new(),

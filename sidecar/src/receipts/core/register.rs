@@ -182,6 +182,9 @@ impl ReceiptTable {
         if !self.adopted.is_empty() {
             self.adopted.remove(&slot);
         }
+        if !self.first_lengths.is_empty() {
+            self.first_lengths.remove(&slot);
+        }
         if !self.nack_causes.is_empty() {
             self.nack_causes.remove(&slot);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Id, Lookup, ReceiptTable,
+    DropReason, Id, Lookup, ReceiptTable,
     entry::{DeliveryState, DueAction, NONE},
 };
 use crate::receipts::types::{DrainPolicy, Holder, Mode, ReceivedLease, RenewalRule};
@@ -207,6 +207,9 @@ impl ReceiptTable {
         match entry.action {
             // The lease is already being released, possibly with the client's own backoff.
             DueAction::Release | DueAction::Relinquished | DueAction::Nack => return,
+            _ if entry.mode == Mode::Passive && !undelivered => {
+                return self.drop_entry(slot, DropReason::Relinquished);
+            }
             DueAction::Renew | DueAction::Keep | DueAction::RenewalFailed => entry.retries = 0,
         }
         self.set_action(slot, DueAction::Release);

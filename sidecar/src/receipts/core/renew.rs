@@ -10,7 +10,10 @@ use super::{
     schedule::HandleStability,
 };
 use crate::batching::Cause;
-use crate::receipts::{changer::ChangeError, types::DrainPolicy};
+use crate::receipts::{
+    changer::ChangeError,
+    types::{DrainPolicy, Mode},
+};
 
 /// The granularity of due times, so that nearly simultaneous entries share a request. Renewals are
 /// rounded down and expiries up.
@@ -18,7 +21,7 @@ const TICK_MS: i64 = 100;
 const RELEASE_RETRY_FIRST_MS: i64 = 500;
 const RELEASE_RETRY_LAST_MS: i64 = 5_000;
 /// The lease time reserved for the request of the last retry.
-const LAST_CALL_MS: i64 = 1_000;
+pub(super) const LAST_CALL_MS: i64 = 1_000;
 const RETRY_FIRST_MS: i64 = 100;
 const DEFAULT_STEP_MS: i64 = 60_000;
 /// The maximum number of outlived leases waiting to be logged individually.
@@ -31,6 +34,8 @@ const ENTRIES_PER_STEP: usize = 1_024;
 pub enum Invisibility {
     /// A fixed number of milliseconds.
     For(i64),
+    /// This many milliseconds, unless the lease has more left at its broker.
+    AtLeast(i64),
     /// The group's retry delay after this many earlier deliveries.
     Backoff(i32),
     /// The request is an ack.
@@ -285,6 +290,9 @@ impl ReceiptTable {
                 self.counters.renewed += 1;
                 if let Some(entry) = self.entries.get_mut(slot) {
                     entry.renewals = entry.renewals.saturating_add(1);
+                    if entry.action == DueAction::Renew && entry.mode != Mode::Renew {
+                        self.set_action(slot, DueAction::Keep);
+                    }
                 }
             }
         }
@@ -362,9 +370,8 @@ impl ReceiptTable {
                 self.work_ends_before(slot, renew_at)
                     .map_or(renew_at, |ends| round_up(ends).max(now))
             }
-            DueAction::Keep | DueAction::RenewalFailed | DueAction::Relinquished => {
-                round_up(deadline)
-            }
+            DueAction::Keep => self.next_extension_check(now, deadline),
+            DueAction::RenewalFailed | DueAction::Relinquished => round_up(deadline),
         }
     }
 
@@ -401,9 +408,7 @@ impl ReceiptTable {
                 Some(DueAction::Renew | DueAction::Release | DueAction::Nack) => {
                     self.make_ready(slot)
                 }
-                Some(DueAction::Keep | DueAction::RenewalFailed | DueAction::Relinquished) => {
-                    self.wait_until(slot, round_up(deadline))
-                }
+                Some(idle) => self.wait_until(slot, self.due_at(now, slot, idle, deadline)),
             }
         }
         more
@@ -418,6 +423,7 @@ impl ReceiptTable {
         deadline: i64,
         action: DueAction,
     ) -> Option<DueAction> {
+        let action = self.choose_extension(now, slot, action);
         if deadline <= now && !self.outlasts_outage(now, slot) {
             let why = match action {
                 DueAction::Renew => DropReason::Late,
@@ -497,7 +503,10 @@ impl ReceiptTable {
     ///
     /// The last extension overshoots the limit by the renewal lead, so that the lease is still live
     /// when it must be ended.
-    fn renewal(&self, now: i64, slot: u32) -> Option<(Cause, Invisibility)> {
+    fn renewal(&mut self, now: i64, slot: u32) -> Option<(Cause, Invisibility)> {
+        if self.entries.get(slot)?.mode != Mode::Renew {
+            return Some((Cause::Renewal, Invisibility::AtLeast(self.begin_extension(now, slot)?)));
+        }
         let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
         let left = work.ends().saturating_sub(now);
         if left <= 0 {
@@ -576,6 +585,6 @@ pub(super) fn round_down(at: i64) -> i64 {
     at.saturating_sub(at.rem_euclid(TICK_MS))
 }
 
-fn round_up(at: i64) -> i64 {
+pub(super) fn round_up(at: i64) -> i64 {
     round_down(at.saturating_add(TICK_MS - 1))
 }

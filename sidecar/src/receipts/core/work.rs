@@ -5,7 +5,8 @@
 
 use waybill_protocol::internal::sessions::is_session;
 
-use super::{ReceiptTable, completions::DeliveryOrder, entry::DueAction};
+use super::{ReceiptTable, completions::DeliveryOrder};
+use crate::receipts::types::Mode;
 
 /// The maximum number of cached group limits.
 const GROUPS_MAX: usize = 10_000;
@@ -14,10 +15,14 @@ impl ReceiptTable {
     /// Records that a client acked or nacked a message, whatever the result.
     pub(super) fn record_completion(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
-        let (order, older) = match self.adopted_start(slot) {
+        let order_at = |slot: u32| self.entries.get(slot).map(|lease| lease.order);
+        let (order, older) = if self.adopted_start(slot).is_some() {
             // Its position in the client's buffer is unknown, so any other message may start now.
-            Some(_) => (DeliveryOrder::default(), None),
-            None => (entry.order, self.entries.get(entry.next).map(|older| older.order)),
+            (DeliveryOrder::default(), None)
+        } else if let Some(overtaken) = self.oldest_overtaken(now, slot) {
+            (overtaken.order.previous(), order_at(overtaken.next))
+        } else {
+            (entry.order, order_at(entry.next))
         };
         if let Some(owner) = self.names.owners.get_mut(entry.owner) {
             owner.ends.note(order, now, older, owner.entries);
@@ -65,7 +70,7 @@ impl ReceiptTable {
     /// Returns the time at which a message reaches its processing limit, if that is before
     /// `renew_at`.
     pub(super) fn work_ends_before(&self, slot: u32, renew_at: i64) -> Option<i64> {
-        let entry = self.entries.get(slot).filter(|entry| entry.action == DueAction::Renew)?;
+        let entry = self.entries.get(slot).filter(|entry| entry.mode == Mode::Renew)?;
         // This fast check ignores completions, which can only postpone the limit.
         let shortest = if self.work_limits.is_empty() {
             self.policy.renew_max_time_ms

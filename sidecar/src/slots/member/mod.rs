@@ -13,7 +13,6 @@ use self::recount::RECOUNT_FIRST_MS;
 pub use self::recount::Recount;
 use super::demand::{Demand, Grant, Intake, LeaseKey};
 use super::serial::SerialTimings;
-use super::unrenewed::UnrenewedJobs;
 use super::window::{FinishedJob, LONG_MS, THREADS_MAX, Window};
 
 /// A consumer that has not polled for this long may have received through another sidecar.
@@ -79,7 +78,6 @@ pub struct Member {
     /// The demand of the latest poll.
     demand: Demand,
     window: Window,
-    unrenewed: UnrenewedJobs,
     /// The occupied slots, in the order of delivery.
     jobs: BTreeMap<u64, Job>,
     numbers: HashMap<LeaseKey, u64>,
@@ -119,7 +117,6 @@ impl Member {
         Self {
             demand: Demand::new(Slots::Unlimited, 1),
             window: Window::new(threads),
-            unrenewed: UnrenewedJobs::default(),
             jobs: BTreeMap::new(),
             numbers: HashMap::new(),
             followers: 0,
@@ -154,16 +151,9 @@ impl Member {
     pub fn slots(&self, now: i64) -> usize {
         match self.demand.slots {
             Slots::Exact(slots) => slots,
-            Slots::Auto => self.auto_slots(now) + self.followers,
+            Slots::Auto => self.window.size(now, self.runnable()) + self.followers,
             Slots::Unlimited => usize::MAX,
         }
-    }
-
-    fn auto_slots(&self, now: i64) -> usize {
-        let size = self.window.size(now, self.runnable());
-        let Some(lease_ms) = self.demand.buffer_lease_ms() else { return size };
-        // Short jobs prove no threads, but the consumer has just finished that many in two seconds.
-        size.min(self.unrenewed.limit(now, lease_ms).max(self.window.recent(now)))
     }
 
     /// Returns the number of occupied slots.
@@ -298,7 +288,7 @@ impl Member {
         let missed = missed.and_then(|index| self.attempts.remove(index));
         let (id, is_repeated) = (self.number(), missed.is_some());
         for number in missed.into_iter().flat_map(|(_, numbers)| numbers) {
-            self.remove(now, number);
+            self.remove(number);
         }
         // The slots of the missed messages belong to the poll that fetches them again.
         let index = if is_repeated { 0 } else { self.polls.len() };
@@ -368,7 +358,7 @@ impl Member {
             PollState::InLine | PollState::Watching => 0,
         };
         let all_reserved = self.polls.iter().map(reserved).sum();
-        if self.demand.slots != Slots::Auto || self.demand.is_strict() {
+        if self.demand.slots != Slots::Auto {
             return free.saturating_sub(all_reserved);
         }
         // Under `auto`, polls wait at their brokers with a reservation. An empty source must not
@@ -423,7 +413,7 @@ impl Member {
             return self.lingering.retain(|lingering| *lingering != key);
         };
         let open = self.runnable();
-        let Some(job) = self.remove(now, number) else { return };
+        let Some(job) = self.remove(number) else { return };
         (self.active_ms, self.finished_ms) = (now, now);
         let took_ms = now - job.delivered_ms;
         if job.is_overbooked {
@@ -442,18 +432,14 @@ impl Member {
             let older = older
                 .filter(|(_, job)| !matches!(job.role, JobRole::Follower | JobRole::Inherited))
                 .count();
-            let finished = FinishedJob { took_ms, older, open, base: job.base };
-            self.window.finish(now, finished);
-            if job.deadline_ms.is_some() {
-                self.unrenewed.finish(now, finished, self.window.parallel());
-            }
+            self.window.finish(now, FinishedJob { took_ms, older, open, base: job.base });
         }
     }
 
     /// Frees the slot of a message that did not reach the consumer.
-    pub fn withdraw(&mut self, now: i64, key: LeaseKey) {
+    pub fn withdraw(&mut self, key: LeaseKey) {
         if let Some(number) = self.numbers.get(&key).copied() {
-            self.remove(now, number);
+            self.remove(number);
         }
     }
 
@@ -469,9 +455,7 @@ impl Member {
     pub fn next_wake(&self, now: i64) -> Option<i64> {
         let growth = self.window.next_growth(now, self.runnable());
         let growth = growth.filter(|_| self.demand.slots == Slots::Auto);
-        let limit =
-            self.demand.buffer_lease_ms().and_then(|ms| self.unrenewed.next_growth(now, ms));
-        [growth, limit, self.recount_due()].into_iter().flatten().min()
+        [growth, self.recount_due()].into_iter().flatten().min()
     }
 
     /// Occupies a slot. Returns `false` if the lease has one already.
@@ -486,8 +470,6 @@ impl Member {
         let is_overbooked = self.is_overbooked();
         if role == JobRole::Follower {
             self.followers += 1;
-        } else if self.demand.buffer_lease_ms().is_some() {
-            self.unrenewed.insert(now, number);
         }
         self.numbers.insert(key, number);
         self.jobs
@@ -495,22 +477,18 @@ impl Member {
         true
     }
 
-    fn remove(&mut self, now: i64, number: u64) -> Option<Job> {
+    fn remove(&mut self, number: u64) -> Option<Job> {
         let job = self.jobs.remove(&number)?;
         self.numbers.remove(&job.key);
         if job.role == JobRole::Follower {
             self.followers -= 1;
         } else if self.followers > 0
-            && let Some((successor, next)) = self.jobs.range_mut(number..).next()
+            && let Some((_, next)) = self.jobs.range_mut(number..).next()
             && next.role == JobRole::Follower
         {
             next.role = JobRole::Successor;
             self.followers -= 1;
-            if self.demand.buffer_lease_ms().is_some() {
-                self.unrenewed.insert(now, *successor);
-            }
         }
-        self.unrenewed.remove(now, number);
         Some(job)
     }
 

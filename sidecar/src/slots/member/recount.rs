@@ -68,7 +68,7 @@ impl Member {
         for number in ended {
             // A consumer that has been at another sidecar has probably sent its acks there, and one
             // that times its own leases may drop a job without a word.
-            if let Some(job) = self.remove(now, number)
+            if let Some(job) = self.remove(number)
                 && recount.arrival.is_none()
                 && job.deadline_ms.is_none()
                 && self.demand.intake != Intake::OnDemand
@@ -79,8 +79,8 @@ impl Member {
                 self.lingering.push_back(job.key);
                 self.lingering_ms = now;
             }
-            // Neither an expiry nor an end at some earlier time shows that it can take more.
-            if recount.arrival.is_none() && self.demand.buffer_lease_ms().is_none() {
+            // An end at some earlier time does not show that it can take more.
+            if recount.arrival.is_none() {
                 self.window.count_end(now);
             }
         }

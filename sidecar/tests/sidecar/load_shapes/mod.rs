@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use waybill_protocol::remoting::Slots;
 
-use self::model::{Job, QUEUES, TRIP_MS, ideal, run, simulate};
+use self::model::{Job, QUEUES, TRIP_MS, ideal, run};
 
 const THREADS: [usize; 5] = [1, 4, 20, 64, 200];
 const WORK_MS: [i64; 6] = [1, 50, 900, 3_000, 10_000, 120_000];
@@ -17,15 +17,6 @@ const ROUNDS: usize = 5;
 const SLACK_MS: i64 = 100 * TRIP_MS;
 /// The generated part of the page follows the first such line.
 const RULE: &str = "|---|---|---|---|---|---|---|\n";
-const RENEWAL_OFF: &str = "
-## Renewal off
-
-Each cell has the time with `auto` and a consume timeout of 15 minutes, as a multiple of the ideal.
-The shapes are short, so the rounds in which a new worker proves its threads weigh heavily.
-
-| Shape | Job | 1 thread | 4 threads | 20 threads | 64 threads | 200 threads |
-|---|---|---|---|---|---|---|
-";
 
 #[derive(Clone, Copy, Debug)]
 enum Arrivals {
@@ -131,21 +122,6 @@ fn late_workers(table: &mut String) {
     }
 }
 
-/// Adds the rows of one worker whose leases are not renewed.
-fn renewal_off(table: &mut String) {
-    table.push_str(RENEWAL_OFF);
-    for (arrivals, work_ms) in ARRIVALS.into_iter().flat_map(|it| WORK_MS.map(|ms| (it, ms))) {
-        write!(table, "| {arrivals:?} | {} s |", work_ms as f64 / 1e3).unwrap();
-        for threads in THREADS {
-            let jobs = jobs(arrivals, threads, work_ms, false);
-            let ends = simulate(&jobs, harm::unrenewed(900_000), threads, &[0]).ends;
-            let best = busy_ms(&jobs, &ideal(&jobs, threads, &[0]));
-            write!(table, " {:.2} |", busy_ms(&jobs, &ends) / best).unwrap();
-        }
-        table.push('\n');
-    }
-}
-
 #[test]
 fn every_shape_meets_its_bars_and_the_docs_have_the_table() {
     let (mut table, mut misses) = (String::new(), Vec::new());
@@ -155,7 +131,6 @@ fn every_shape_meets_its_bars_and_the_docs_have_the_table() {
         }
     }
     late_workers(&mut table);
-    renewal_off(&mut table);
     assert!(misses.is_empty(), "{table}{misses:#?}");
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/SLOTS.md");
     let page = std::fs::read_to_string(path).unwrap();

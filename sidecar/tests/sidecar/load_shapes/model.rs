@@ -62,7 +62,6 @@ struct World<'a> {
     /// The jobs that a pop may begin with, oldest first.
     ready: BinaryHeap<Reverse<usize>>,
     streams: HashMap<usize, Stream>,
-    leased_ms: Vec<i64>,
     outcome: Outcome,
 }
 
@@ -70,8 +69,6 @@ struct World<'a> {
 pub(super) struct Outcome {
     /// The time at which each job ends.
     pub(super) ends: Vec<i64>,
-    /// The jobs that have outlasted an unrenewed lease, and so would have run twice.
-    pub(super) expired: usize,
     /// The most jobs that one worker has had.
     pub(super) most_leases: usize,
     /// The same before any job had ended.
@@ -79,7 +76,7 @@ pub(super) struct Outcome {
     finished: usize,
 }
 
-/// Returns the demand of a published client whose leases are renewed.
+/// Returns the demand of a published client.
 pub(super) fn demand(slots: Slots) -> Demand {
     Demand::new(slots, BATCH)
 }
@@ -93,7 +90,7 @@ pub(super) fn run(jobs: &[Job], slots: Slots, threads: usize, joins_ms: &[i64]) 
     simulate(jobs, demand(slots), threads, joins_ms).ends
 }
 
-/// Like [`run`], for any client and lease.
+/// Like [`run`], for any client.
 pub(super) fn simulate(jobs: &[Job], demand: Demand, threads: usize, joins_ms: &[i64]) -> Outcome {
     let sends = jobs.iter().enumerate().map(|(job, it)| (it.sent_ms, Event::Sent { job }));
     let joins = joins_ms.iter().map(|at| (*at, Event::Joined));
@@ -105,7 +102,6 @@ pub(super) fn simulate(jobs: &[Job], demand: Demand, threads: usize, joins_ms: &
         workers: Vec::new(),
         ready: BinaryHeap::new(),
         streams: HashMap::new(),
-        leased_ms: vec![0; jobs.len()],
         outcome: Outcome { ends: vec![0; jobs.len()], ..Outcome::default() },
     };
     while let Some(Reverse((now, event))) = world.events.pop() {
@@ -186,18 +182,12 @@ impl World<'_> {
         let Receive { poll, in_transit } = std::mem::take(&mut worker.receives[receive]);
         let keys: Vec<_> = in_transit.iter().copied().map(key).collect();
         worker.member.set_opening(opening);
-        worker.member.deliver(
-            self.now,
-            poll.unwrap(),
-            &keys,
-            self.demand.unrenewed_ms.map(|ms| self.now + ms),
-        );
+        worker.member.deliver(self.now, poll.unwrap(), &keys, None);
         self.outcome.most_leases = self.outcome.most_leases.max(worker.member.leases());
         if self.outcome.finished == 0 {
             self.outcome.first_leases = self.outcome.most_leases;
         }
         for job in in_transit {
-            self.leased_ms[job] = self.now - TRIP_MS;
             if self.jobs[job].stream.is_none_or(|stream| self.streams[&stream].leased[0] == job) {
                 worker.buffer.push_back(job);
             }
@@ -210,9 +200,6 @@ impl World<'_> {
         worker.member.finish(self.now, key(job));
         self.outcome.ends[job] = self.now;
         self.outcome.finished += 1;
-        let took_ms = self.now - self.leased_ms[job];
-        self.outcome.expired +=
-            usize::from(self.demand.unrenewed_ms.is_some_and(|ms| took_ms >= ms));
         if let Some(stream) = self.jobs[job].stream.and_then(|it| self.streams.get_mut(&it)) {
             stream.leased.pop_front();
             match stream.leased.front() {

@@ -1,6 +1,7 @@
 //! The receipt manager: its pure core and its driver.
 
 mod adoption;
+mod buffer_time;
 mod cases;
 mod common;
 mod driver;

@@ -166,6 +166,7 @@ fn no_handle_is_tracked_forever() {
             let item = batch.items[0].clone();
             let ms = match item.invisibility {
                 Invisibility::For(ms) => ms,
+                Invisibility::AtLeast(ms) => ms,
                 Invisibility::Backoff(_) => 10_000,
                 Invisibility::Forever => unreachable!("no ack is pending"),
             };

@@ -12,8 +12,10 @@ use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, tenant_of};
 
 /// The time within which a sidecar frees the slot of a lease whose end it did not see.
 const RECOUNT_MS: i64 = 16_000;
-/// The fewest slots that `auto` gives while renewal is on.
+/// The fewest slots that `auto` gives.
 const AUTO_SLOTS_MIN: usize = 2;
+/// The longest `renewAheadTimeMillis` of a plan, and the time that a pop's response may take.
+const EXTENSION_AHEAD_MS: i64 = 15_000;
 
 /// The true times between which a lease may have been live.
 #[derive(Debug)]
@@ -61,6 +63,15 @@ impl Audit {
         }
     }
 
+    /// Whether a lease of the consume timeout is near its first deadline, or a fault has moved it.
+    pub(super) fn may_need_extension(&self, location: &MessageLocation, pop_time: i64) -> bool {
+        let is_lease = |span: &&LeaseSpan| span.location == *location && span.pop_time == pop_time;
+        self.spans.iter().filter(is_lease).any(|span| {
+            self.now - span.began >= CONSUME_TIMEOUT_MS - EXTENSION_AHEAD_MS
+                || self.anything_failed(span.began)
+        })
+    }
+
     /// Ends the spans of leases that are certainly over.
     pub(super) fn end_spans(&mut self) {
         let mut spans = std::mem::take(&mut self.spans);
@@ -102,18 +113,11 @@ impl Audit {
     pub(super) fn may_be_full(&self, client: &str, receive: &PendingReceive, since: i64) -> bool {
         let slots = match self.slots_of(receive.group) {
             Slots::Unlimited => return false,
-            // Only the sidecar knows the number, and it pops only for a free slot. Without renewal,
-            // the number falls while a job takes long.
-            Slots::Auto
-                if receive.first_pop_at.is_some_and(|at| at < since)
-                    && self.switch_of(&receive.sidecar) == Some(true) =>
-            {
-                return false;
-            }
+            // Only the sidecar knows the number, and it pops only for a free slot.
+            Slots::Auto if receive.first_pop_at.is_some_and(|at| at < since) => return false,
             _ if self.may_have_unseen_leases(since) => return true,
             Slots::Exact(slots) => slots,
-            Slots::Auto if self.plan.renew && self.plan.upkeep_every_ms == 0 => AUTO_SLOTS_MIN,
-            Slots::Auto => 1,
+            Slots::Auto => AUTO_SLOTS_MIN,
         };
         let occupied = self.spans.iter().filter(|span| {
             let is_known = span.settled_by.as_ref() == Some(&receive.sidecar);

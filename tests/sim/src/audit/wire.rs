@@ -66,7 +66,11 @@ impl Audit {
                     if target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
                         self.renewal_asked(&target.location, &target.group, target.pop_time);
                     }
-                    if kept && target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
+                    if kept
+                        && target.group == GROUPS[0]
+                        && invisible >= LEAST_RENEWAL_MS
+                        && !self.may_need_extension(&target.location, target.pop_time)
+                    {
                         let location = &target.location;
                         self.violation(format!(
                             "{location}: renewed by {invisible} ms although it is only kept"

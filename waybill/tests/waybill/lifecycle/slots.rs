@@ -1,5 +1,6 @@
 //! Slots, and the ack of a job that outlived the limit on work, over real brokers and sidecars.
 
+mod buffer_time;
 mod filling;
 mod threads;
 

@@ -35,12 +35,7 @@ fn file(renew: bool) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_keep_their_mode_when_the_switch_flips() {
     let rig = BrokerRig::start().await;
-    rig.group("g", |group| {
-        group.consume_timeout_minute = 7;
-        // With renewal off, `auto` gives no second job before the first has ended.
-        group.attributes.insert("+waybill.slots".into(), "3".into());
-    })
-    .await;
+    rig.group("g", |group| group.consume_timeout_minute = 7).await;
     let sidecar = rig.sidecar("s", &file(true)).await;
     let mut client = Client::new(&sidecar.endpoint, "c", "g").await;
     client.send(3).await;

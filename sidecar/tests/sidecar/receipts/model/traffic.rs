@@ -37,7 +37,7 @@ fn ending_of(cause: Cause) -> Option<Cause> {
 
 fn asked(item: &BatchItem) -> i64 {
     match item.invisibility {
-        Invisibility::For(ms) => ms,
+        Invisibility::For(ms) | Invisibility::AtLeast(ms) => ms,
         Invisibility::Backoff(_) => BACK_OFF,
         Invisibility::Forever => unreachable!("the model leaves failed acks to its clients"),
     }
@@ -93,7 +93,6 @@ impl World {
                 Some(DrainPolicy::LeaveToLease),
                 "leases left to expire are not renewed"
             );
-            assert_eq!(delivery.mode, Mode::Renew, "kept handles are never renewed");
             assert!(!delivery.gave_up && delivery.failures <= MOST_RETRIES, "retried too often");
             // An entry that was scheduled for its work limit stays due if the limit is raised.
             let at_limit = now - delivery.held_since >= LEAST_WORK;
@@ -101,6 +100,9 @@ impl World {
         }
         let steps = &self.core.policy().renew_steps_ms;
         match ending_of(item.cause).unwrap_or(item.cause) {
+            Cause::Renewal if delivery.mode == Mode::Keep => {
+                assert!(now + asked(item) > delivery.deadline, "a kept lease is shortened");
+            }
             Cause::Renewal => {
                 // The last step is shorter, depending on the messages the client has finished.
                 let step = steps[delivery.renewals.min(steps.len() - 1)];

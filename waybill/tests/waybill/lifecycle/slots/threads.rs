@@ -86,34 +86,23 @@ async fn auto_is_cautious_with_clients_that_a_high_guess_would_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_renewal_off_auto_gives_one_job_from_all_brokers_until_it_knows_their_length() {
+async fn with_renewal_off_auto_gives_as_many_jobs_as_with_it_on() {
     for switch in
         ["", "enableGrpcChannelReceiptHandleRenew: false\n", "enableProxyAutoRenew: false\n"]
     {
-        let mut a = BrokerRig::with_slots("a", "auto").await;
-        let b = BrokerRig::with_slots("b", "auto").await;
+        let rig = BrokerRig::with_slots("a", "auto").await;
         if switch.is_empty() {
-            a.set(RENEW.key, "false").await;
-            b.set(RENEW.key, "false").await;
+            rig.set(RENEW.key, "false").await;
         }
-        a.address = format!("{};{}", a.address, b.address);
-        let sidecar = a.sidecar("s", switch).await;
-        let mut client = Client::new(&sidecar.endpoint, "c", "g").await;
-        let other_topic = poll(&client, "u", "a");
-        assert_waiting(&[&other_topic]).await;
-        b.fill("t", 9).await;
-        let first = served(poll(&client, "t", "b")).await;
-        assert_eq!(first.len(), 1, "{switch}");
-        a.fill("u", 9).await;
-        assert_waiting(&[&other_topic]).await;
-        client.ack_all(&first).await;
-        assert_eq!(served(other_topic).await.len(), 3, "{switch}");
+        let sidecar = rig.sidecar("s", switch).await;
+        rig.fill("t", 70).await;
+        assert_gets(&Client::new(&sidecar.endpoint, "c", "g").await, 64).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn auto_counts_the_jobs_that_a_worker_brings_from_another_sidecar() {
-    for (renew, most) in [("true", 64), ("false", 1)] {
+    for (renew, most) in [("true", 64), ("false", 64)] {
         let rig = BrokerRig::with_slots("a", "auto").await;
         rig.set(RENEW.key, renew).await;
         let (one, two) = (rig.sidecar("1", "").await, rig.sidecar("2", "").await);
@@ -205,7 +194,7 @@ async fn members_whose_cancelled_jobs_are_at_different_brokers_do_not_wait_for_e
     }
 }
 
-async fn cancel_first_job(rig: &BrokerRig) {
+pub(super) async fn cancel_first_job(rig: &BrokerRig) {
     let mut cancel = Command::request(own::CANCEL_MESSAGE);
     for (key, value) in [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")]
     {
