@@ -26,6 +26,8 @@ pub(super) struct GrpcCaller {
     is_old: bool,
     /// Whether `x-mq-language` names the C++ client.
     pub(super) cpp: bool,
+    /// Whether it names the Go client.
+    pub(super) go: bool,
     /// Whether it names the Python client.
     pub(super) python: bool,
     /// What that client's push consumer does with its jobs.
@@ -115,6 +117,7 @@ impl GrpcCaller {
             caller: Caller::new(client_id, identity, link)?,
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: language.eq_ignore_ascii_case("cpp"),
+            go: language.eq_ignore_ascii_case("go") || language.eq_ignore_ascii_case("golang"),
             python: language.eq_ignore_ascii_case("python"),
             intake: intake_of(language, headers.version.as_deref().unwrap_or_default()),
             digest: BodyDigest::for_language(language),

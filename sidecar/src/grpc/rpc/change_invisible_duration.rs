@@ -2,25 +2,35 @@
 //! nack.
 
 use waybill_protocol::grpc::v2::{
-    ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, ClientType,
+    ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, ClientType, Code,
 };
 
+use crate::grpc::metadata::GrpcCaller;
 use crate::grpc::session::ClientSettings;
 use crate::grpc::settings::{behaviour, misreads_delays};
 use crate::grpc::{errors, validate};
-use crate::messaging::{AttemptCount, Caller, Messaging, Outcome, Problem, Profile, RetryDelay};
+use crate::messaging::{AttemptCount, Messaging, Outcome, Problem, Profile, RetryDelay};
 use crate::slots::stated;
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,
-    caller: &Caller,
+    caller: &GrpcCaller,
     request: &ChangeInvisibleDurationRequest,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let subscription = validate::subscription(request.group.as_ref(), request.topic.as_ref());
     let outcome = outcome(request, context.sessions.profile(&caller.client_id));
     let mut results =
         context.settle(caller, subscription, &[&request.receipt_handle], outcome).await?;
-    let receipt_handle = results.pop().ok_or(Problem::Defect)??.to_string();
+    // Go's push consumer repeats a nack every second until it gets OK, also if the job was
+    // cancelled or redelivered. Other clients stop at this refusal, and learn from it.
+    let needs_ok = caller.go && matches!(outcome, Outcome::Retry { .. });
+    let receipt_handle = match results.pop().ok_or(Problem::Defect)? {
+        Ok(handle) => handle.to_string(),
+        Err(problem) if needs_ok && problem.status().code() == Code::InvalidReceiptHandle => {
+            request.receipt_handle.clone()
+        }
+        Err(problem) => return Err(problem),
+    };
     Ok(ChangeInvisibleDurationResponse { status: Some(errors::ok()), receipt_handle })
 }
 

@@ -77,6 +77,8 @@ pub struct Receive {
     pub keeps_written: bool,
     /// The consumer discards the messages that arrive while it stops.
     pub discards_while_stopping: bool,
+    /// The consumer goes on with an ordered batch while a failed message waits for its retry.
+    pub runs_past_failures: bool,
     /// What the consumer does with the messages.
     pub intake: Intake,
 }
@@ -98,6 +100,7 @@ impl Receive {
             attempt_id: None,
             keeps_written: false,
             discards_while_stopping: false,
+            runs_past_failures: false,
             intake: Intake::Pool,
         }
     }
@@ -169,9 +172,11 @@ impl Messaging {
             Ok(limits::POP_MESSAGES) if receive.allows_large_batch => POP_BATCH_SIZE_MAX.into(),
             configured => configured.unwrap_or(1).max(1),
         };
-        // A batch may have several jobs of one message group, which a worker would run at once.
-        let is_ordered_queue = group_rules.fifo && self.messages.is_queue_group(&group);
-        let batch_max = if is_ordered_queue { 1 } else { batch_max };
+        // A batch may have several jobs of one message group. A job queue's worker would run them
+        // at once, and Go's push consumer would run them before the retry of the first.
+        let loses_order = group_rules.fifo
+            && (receive.runs_past_failures || self.messages.is_queue_group(&group));
+        let batch_max = if loses_order { 1 } else { batch_max };
         let singly =
             self.resets.is_limited_to_one(self.clock.steady_ms(), &caller.client_id, &group);
         let pop = Arc::new(PopRequest {

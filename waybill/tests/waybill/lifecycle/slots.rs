@@ -2,6 +2,7 @@
 
 mod buffer_time;
 mod filling;
+mod go_client;
 mod threads;
 
 use std::time::Duration;

@@ -98,6 +98,7 @@ async fn read(
         attempt_id: request.attempt_id,
         keeps_written: caller.cpp,
         discards_while_stopping: is_published_python && kind == ClientType::PushConsumer,
+        runs_past_failures: caller.go && kind == ClientType::PushConsumer,
         intake: caller.intake,
     };
     Ok((permit, receive))
