@@ -205,3 +205,16 @@ def test_an_ack_frees_the_slot_of_a_plain_worker_at_every_sidecar(cluster):
         assert queue.status(job["messageId"])["worker"] == f"{socket.gethostname()}@http", name
         assert not queue.receive(waitMs=0)
         other.call(f"leases/{job['receiptHandle']}/ack", {})
+
+
+@pytest.mark.parametrize("name", ["127.0.0.1", socket.gethostname()], ids=["address", "host"])
+def test_a_worker_on_loopback_is_released_by_its_address_or_its_host(cluster, name):
+    queue = Queue(cluster, "q")
+    sent = {queue.send(), queue.send()}
+    jobs = queue.receive(waitMs=0) + queue.receive(waitMs=0, worker="other")
+    workers = {job["messageId"]: queue.status(job["messageId"])["worker"] for job in jobs}
+    assert set(workers) == sent
+    cluster.admin(f"lease release --group q --client {name}@http")
+    (again,) = queue.receive(waitMs=0)
+    assert workers[again["messageId"]] != "other@http"
+    assert not queue.receive(waitMs=0)

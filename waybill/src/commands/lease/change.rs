@@ -10,6 +10,7 @@ use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{BatchChangeInvisibleEntry, ChangedBy};
 
 use super::ChangeArgs;
+use super::list::loopback_suffix;
 use crate::broker::Broker;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -72,6 +73,11 @@ pub(super) async fn run(
         args.address.each(async |broker| change_all(broker, &args, requested, format).await);
     let changed = changed.await?;
     changed.print(format, &["found", "changed", "ended", "failed"], |it| text(it, requested))?;
+    let has_found = changed.found.iter().any(|(_, outcome)| outcome.found > 0);
+    if !has_found && let Some(suffix) = args.filters.client.as_deref().and_then(loopback_suffix) {
+        let hint = format!("on another host, such a worker is HOST@{suffix}");
+        output::progress(format, &format!("{hint}; `waybill lease list` shows the names"));
+    }
     let failed = changed.found.iter().flat_map(|(_, outcome)| outcome.failed.values());
     check(failed.sum(), requested)
 }
