@@ -115,7 +115,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
     ("success-inferred", 40, 1),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
-    ("failed-sync-ignored", 150, 133),
+    ("failed-sync-ignored", 150, 146),
     ("ack-buffered", 40, 3),
     ("renewal-buffered", 100, 0),
     ("old-handle-acks-new-delivery", 100, 16),
@@ -129,14 +129,14 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
     ("pop-lock-dropped", 40, 0),
     ("change-of-nothing-answered-ok", 100, 80),
     ("order-forgotten-in-restart", 60, 13),
-    ("flip-stops-renewal", 1_000, 461),
+    ("flip-stops-renewal", 1_000, 475),
 ];
 
 /// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
 const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 3),
-    ("failed-nack-renewed", "Handles", 177),
+    ("failed-nack-renewed", "Handles", 188),
     ("buffer-time-counts-as-work", "Leases", 3),
     ("silence-ends-named-lease", "Leases", 24),
     ("leases-follow-wall-clock", "Leases", 37),
@@ -144,7 +144,7 @@ const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("return-overtakes-departure", "Leases", 8),
     ("outage-ends-leases", "Outages", 32),
     ("clean-stop-counts", "Outages", 14),
-    ("departure-reported-once", "Liveness", 80),
+    ("departure-reported-once", "Liveness", 116),
     ("death-counts-for-all", "Bystanders", 9),
     ("unread-response-counts", "Bystanders", 12),
     ("dead-letter-waits-for-poll", "DeadLetters", 33),
