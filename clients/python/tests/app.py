@@ -94,7 +94,7 @@ async def tree(job, leaves):
 
 if __name__ == "__main__":
     # No test may depend on the speed of the machine.
-    waybill._worker.POLL_S = waybill._signals.ECHO_S = waybill._session.CLOSE_TIMEOUT_S = 200
+    waybill._feed.POLL_S = waybill._signals.ECHO_S = waybill._session.CLOSE_TIMEOUT_S = 200
     waybill._worker.STOP_GRACE_S = float(os.environ.get("STOP_GRACE_S", 200))
     if cron := os.environ.get("CRON"):
         queue.schedule(cron, leaf.call(0))

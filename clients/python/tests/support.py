@@ -1,6 +1,7 @@
 """Servers, workers and raw calls for the tests. Their queue is `q`."""
 
 import asyncio
+import contextlib
 import json
 import shutil
 import sys
@@ -20,6 +21,22 @@ APP = Path(__file__).with_name("app.py")
 def reaches(run, state):
     until(lambda: f"{run.status()} is {state}", lambda: run.status().state == state, every_s=0.03)
     return run.status()
+
+
+def children_of(pid):
+    found = set()
+    for status in Path("/proc").glob("[0-9]*/status"):
+        with contextlib.suppress(OSError):
+            if f"\nPPid:\t{pid}\n" in status.read_text():
+                found.add(int(status.parent.name))
+    return found
+
+
+def is_alive(pid):
+    try:
+        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
 
 
 def echo_on(queue):
@@ -90,6 +107,11 @@ class Site:
         )
         return self.stack.enter_context(process)
 
+    def command(self, line, **options):
+        """Starts `python -m waybill`, which finds fleet.py."""
+        shutil.copy(Path(__file__).with_name("fleet.py"), self.folder)
+        return self.start("-m", "waybill", *line.split(), **options)
+
     def python(self, *words):
         return command.run(sys.executable, *words, cwd=self.folder, env=self.variables)
 
@@ -97,6 +119,14 @@ class Site:
         """Returns what the jobs of app.py have noted."""
         file = self.folder / "notes"
         return file.read_text().splitlines() if file.exists() else []
+
+    def note_of(self, event):
+        """Waits for the first line that begins with this word, and returns its other words."""
+
+        def lines():
+            return [line.split()[1:] for line in self.notes() if line.split()[0] == event]
+
+        return until(f"a job notes {event}", lines, every_s=0.03)[0]
 
     def noted(self, line):
         until(f"a job notes {line}", lambda: line in self.notes(), every_s=0.03)

@@ -89,7 +89,7 @@ def test_bad_jobs_fail_alone(site):
         return {"object": object(), "huge": "x" * (5 << 20), "surrogate": "\udc80"}.get(kind, kind)
 
     results = [make.send(kind) for kind in ("object", "huge", "surrogate")]
-    bodies = ["{", "[]", "{}", {"kind": 1}, {"kind": "a", "more": 1}]
+    bodies = ["{", "[]", "{}", {"kind": 1}]
     arguments = [make.get(site.send("make", body)) for body in bodies]
     arguments.append(make.get(site.send("make", None, bodyBase64="/w==")))
     good = make.send("17")

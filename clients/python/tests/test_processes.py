@@ -6,14 +6,13 @@ import signal
 import socket
 import struct
 import subprocess
-from pathlib import Path
 
 import app
 import pytest
 import waybill.testing
 from harness import LIMIT_S
 from harness.waiting import until
-from support import APP, Cluster, echo_on
+from support import APP, Cluster, children_of, echo_on
 
 
 def resumed(site, run):
@@ -102,20 +101,11 @@ def test_a_reload_by_exec_strands_no_job(site):
 
 
 def test_the_process_of_the_session_is_replaced(site):
-    def children():
-        found = []
-        for status in Path("/proc").glob("[0-9]*/status"):
-            try:
-                found += [status] * (f"\nPPid:\t{worker.pid}\n" in status.read_text())
-            except OSError:
-                pass
-        return {int(status.parent.name) for status in found}
-
     run, worker = app.gated.send("job"), site.start(APP)
     site.noted("begin job")
-    (keeper,) = children()
+    (keeper,) = children_of(worker.pid)
     os.kill(keeper, signal.SIGKILL)
-    until("another process holds the session", lambda: children() - {keeper})
+    until("another process holds the session", lambda: children_of(worker.pid) - {keeper})
     run.cancel()
     assert app.leaf.send(7).result() == 7
 

@@ -4,7 +4,7 @@ import json
 import math
 import uuid
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from pathlib import Path
 from typing import Any, Generic, Literal, TypeVar
 
@@ -51,6 +51,29 @@ class Wrapped:
     data: bytes
 
 
+@dataclass
+class Card:
+    number: str
+
+
+@dataclass
+class Voucher:
+    number: str
+
+
+@dataclass
+class Bank:
+    number: str
+    country: str
+
+
+@dataclass
+class Payment:
+    means: Card | Bank
+    receipt: Path | str
+    earlier: "Payment | None" = None
+
+
 class Number(float):
     pass
 
@@ -87,6 +110,16 @@ def passed(kind, value):
         (pydantic.HttpUrl, pydantic.HttpUrl("http://127.0.0.1/a")),
         (pydantic.PositiveInt, 1),
         (tuple[float, str, Path, None], (Number(1.5), Text("a"), Path("a/b"), None)),
+        (str | Path, "a"),
+        (Path | str | None, Path("a")),
+        (uuid.UUID | str, "a"),
+        (uuid.UUID | str, uuid.UUID(int=1)),
+        (datetime | date, date(2027, 1, 2)),
+        (Card | Bank, Bank("1", "DE")),
+        (Card | dict, {"a": 1}),
+        (list[int] | tuple[int, ...], [1]),
+        (dict[int, tuple[Card | Bank, ...]], {1: (Card("1"), Bank("2", "DE"))}),
+        (Payment, Payment(Bank("1", "DE"), Path("a"), Payment(Card("2"), Path("b")))),
     ],
 )
 def test_values_arrive_unchanged(kind, value):
@@ -101,6 +134,11 @@ def test_values_arrive_unchanged(kind, value):
         (pydantic.SecretStr, pydantic.SecretStr("dummy"), "stars"),
         (list[Hidden], [Hidden(number=7)], "value.0.number would arrive with another value"),
         (Box | Twin, Twin(content=1), "would arrive as Box"),
+        (Card | Voucher, Voucher("1"), "Voucher arrives as Card"),
+        (str | bytes, b"\xff", "bytes arrives as str"),
+        (int, "17", "Expected `int`, got `str`"),
+        (list[str], [None], "Expected `str`, got `null`"),
+        (Card | Bank, 1, "no member of the union fits"),
         (float | None, math.inf, "NaN"),
         (Any, {"a": [Number("nan")]}, "NaN"),
         (Patch, Patch(age=math.inf), "NaN|another value"),
@@ -121,6 +159,57 @@ def test_pydantic_checks_its_own_types():
 def test_untyped_data_arrives_as_plain_data():
     assert passed(Any, patch := Patch()) == patch.model_dump(mode="json")
     assert passed(Twin, Twin(content=(date(2027, 1, 2),))).content == ["2027-01-02"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "arrived", "text"),
+    [
+        (Any, b"\xff", "/w==", "bytes arrives as str"),
+        (Any, [{7: "a"}], [{"7": "a"}], "int arrives as str"),
+        (str | Path, Path("a"), "a", "Path arrives as str"),
+        (Card, {"number": "1"}, Card("1"), "dict arrives as Card"),
+    ],
+)
+def test_a_conversion_gets_a_warning(caplog, kind, value, arrived, text):
+    assert passed(kind, value) == arrived
+    assert caplog.text.count(text) == 1
+
+
+def test_a_sender_refuses_nothing_that_a_worker_may_accept(caplog):
+    queue, checks = waybill.Queue("q"), []
+
+    @dataclass
+    class Upload:
+        path: str
+
+        def __post_init__(self):
+            checks.append(Path(self.path).stat())
+
+    @queue.job
+    def elsewhere(job, id: int) -> int:
+        """Its worker is in TypeScript."""
+
+    @queue.job
+    def here(job, upload: Upload, order: "Absent") -> int:  # noqa: F821
+        return 1
+
+    elsewhere.call("17")
+    here.call({"path": "only on the worker"}, [1])
+    assert "`id` of elsewhere gets a value against its annotation" in caplog.text
+
+
+def test_a_result_against_its_annotation_is_logged(site, caplog):
+    queue = site.queue()
+
+    @queue.job
+    def loss(job) -> int:
+        return 1.5
+
+    run = loss.send()
+    queue.drain()
+    assert run.status().state == "succeeded" and "loss returns a float" in caplog.text
+    with pytest.raises(waybill.Error, match="differs"):
+        run.result(0)
 
 
 def test_unset_fields_stay_unset_and_a_changed_result_fails(site):
@@ -145,7 +234,7 @@ def test_a_worker_names_an_annotation_that_it_cannot_use(site):
     queue = site.queue()
 
     @queue.job
-    def odd(job) -> list[int] | set[int]: ...
+    def odd(job) -> "Absent": ...  # noqa: F821
 
     with pytest.raises(TypeError, match="`result` of odd"):
         queue.drain()

@@ -1,11 +1,13 @@
 """Job queues for long work. Begin with `Queue`."""
 
+from ._call import Call
 from ._client import Client
 from ._errors import Error, JobFailed, JobNotFound, Rejected, Unavailable
-from ._function import Call, Function
+from ._function import Function
+from ._hooks import Send
 from ._job import Job
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped
-from ._queue import Queue
+from ._queue import Queue, awork, work
 from ._run import Run
 from ._wire import Status
 
@@ -22,8 +24,11 @@ __all__ = [
     "Rejected",
     "RetryAfter",
     "Run",
+    "Send",
     "Snooze",
     "Status",
     "Stopped",
     "Unavailable",
+    "awork",
+    "work",
 ]

@@ -1,21 +1,25 @@
 """Runs one delivery, and decides its outcome."""
 
 import asyncio
+import functools
 import inspect
 import time
-from dataclasses import dataclass, field
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from msgspec.json import decode
 
-from . import _depth, _join, _saved_ends, _trace
+from . import _depth, _hooks, _join, _saved_ends, _trace
+from ._call import Definition
 from ._channel import Report
 from ._delivery import Delivery
 from ._errors import Rejected, is_invalid
-from ._function import Function
+from ._interrupts import Interruptible
 from ._job import Job, StopReason
-from ._outcomes import Fail, RetryAfter, Snooze, Stopped, nack_for
-from ._schedule import TICK_PROPERTY, TICK_TAG, Schedule, read_time
+from ._outcomes import Fail, RetryAfter, Snooze, Stopped, meaning_of, nack_for
+from ._registry import Registry
+from ._schedule import TICK_PROPERTY, TICK_TAG, read_time
+from ._signature import UnknownArgument
 from ._threads import Threads
 from ._wire import Fields, log, printable
 
@@ -28,36 +32,38 @@ RESULT_BYTES = 4 << 20
 Outcome = tuple[Report, Fields]
 
 
-@dataclass
-class Registry:
-    """What the code has defined for one queue."""
-
-    functions: dict[str, Function[..., Any]] = field(default_factory=dict)
-    schedules: dict[str, Schedule] = field(default_factory=dict)
-
-
 class Attempt:
     def __init__(self, delivery: Delivery) -> None:
         self.delivery, self._message = delivery, delivery.message
-        self.job = Job(
-            id=self._message["messageId"],
-            attempt=self._message["deliveryAttempt"],
-            tenant=self._message["properties"].get("tenant"),
-        )
-        self.job._delivery, self.job._checkpoint = delivery, delivery.checkpoint
-        self.awaits_children = self.is_hung = False
-        self._tag = self._message.get("tag", "")
+        self.job = Job._receive(delivery)
+        self.awaits_children = self.is_left_to_others = False
+        # A hung job has ignored its stop, and a stuck one also its interrupt.
+        self.is_hung = self.is_stuck = False
+        # An error keeps the memory of its job, so only a test asks for it.
+        self.on_error: Callable[[BaseException], None] | None = None
+        self._tag = self._message.tag
         self._cancellable: asyncio.Task[Any] | None = None
+        self._interruptible: Interruptible | None = None
         self._parent_watch: asyncio.Task[None] | None = None
+        self._logged: BaseException | None = None
 
     def __str__(self) -> str:
         return f"job {self.job.id} ({self._tag}, attempt {self.job.attempt})"
 
     def stop(self, reason: StopReason) -> None:
-        if not self.job.stopping:
-            self.job.stopping = reason
+        """Asks the function to stop."""
+        if not self.job._stopping:
+            self.job._stopping = reason
             if self._cancellable:
+                self.job._knows_of_stop = True
                 self._cancellable.cancel()
+
+    def interrupt(self) -> None:
+        """Ends a function that was asked to stop, as far as Python allows."""
+        if self._cancellable:
+            self._cancellable.cancel()
+        elif self._interruptible:
+            self._interruptible.interrupt(self.job._stopping or "")
 
     async def run(self, registry: Registry, threads: Threads) -> Outcome | None:
         """Returns None for a job that the end of the session will release."""
@@ -73,53 +79,102 @@ class Attempt:
         except GeneratorExit:
             raise
         except BaseException as error:
-            if isinstance(error, asyncio.CancelledError) and not self.job.stopping:
+            if isinstance(error, asyncio.CancelledError) and not self.job._stopping:
                 await asyncio.sleep(0)  # If the whole loop ends, the worker now says so.
             return self._outcome_of(error)
         finally:
-            self.is_hung = False
+            self.is_hung = self.is_stuck = False
+            self._logged = None
             self.delivery.end()
             if self._parent_watch:
                 self._parent_watch.cancel()
 
     async def report(self, kind: Report, fields: Fields) -> None:
         """Repeats an outcome until it is answered. One that cannot be stored fails the job."""
-        channel, message = self.delivery.channel, self._message
+        channel = self.delivery.channel
+        handle, name = self._message.receipt_handle, self._message.delivery
         try:
-            counts = await channel.repeat(lambda: channel.report(kind, message, fields))
+            counts = await channel.repeat(lambda: channel.report(kind, handle, name, fields))
         except Rejected as error:
             if not is_invalid(error):
                 raise
             failure = Fail(f"the {'result' if kind == 'ack' else 'outcome'} is rejected: {error}")
             log.error("%s has failed: %s", self, failure)
             nack = nack_for(failure)
-            counts = await channel.repeat(lambda: channel.report("nack", message, nack))
-        if not counts and not self.job.stopping:
+            counts = await channel.repeat(lambda: channel.report("nack", handle, name, nack))
+        if not counts and not self.job._stopping:
             log.warning("%s was cancelled or has lost its lease, so its outcome is void", self)
 
-    async def _call(self, function: Function[..., Any], threads: Threads) -> Outcome:
-        job, properties = self.job, self._message["properties"]
+    async def _call(self, function: Definition[Any], threads: Threads) -> Outcome | None:
+        job, properties = self.job, self._message.properties
         if _join.PARENT in properties:
             await self._check_parent()
             self._parent_watch = asyncio.create_task(self._watch_parent())
-        if job.stopping:
-            raise Stopped(job.stopping)
+        if job._stopping:
+            raise Stopped(job._stopping)
         if TICK_PROPERTY in properties:
             job.tick = read_time(properties[TICK_PROPERTY])
-        call = function._bind(job, self._message.get("body", ""))
+        try:
+            call = function._bind(job, self._message.body or "")
+        except UnknownArgument as error:
+            return self._unknown(f"function {self._tag!r} with the parameter {error.name!r}")
+        except Fail as error:
+            call = functools.partial(fail, str(error))  # The hooks see this failure too.
         _depth.enter(self._message)
         with _trace.span(self._message):
-            result, failure = (call(), None) if function._is_async else await threads.run(call)
-            if failure is not None:
-                raise failure
-            if inspect.iscoroutine(result):
-                self._cancellable = asyncio.current_task()
-                try:
-                    result = await result
-                finally:
-                    self._cancellable = None
+            if not function._is_async:
+                fields = await self._call_on_thread(function, call, threads)
+            elif hooks := function._hooks.around_job:
+                awaiting = functools.partial(self._await, function, call)
+                fields = await self._allow_cancel(_hooks.asurround(hooks, job, awaiting))
+            else:
+                fields = await self._allow_cancel(self._await(function, call))
         log.debug("%s has returned", self)
-        return "ack", {} if result is None else {"result": dump_result(function, result)}
+        return "ack", fields
+
+    async def _call_on_thread(
+        self, function: Definition[Any], call: Callable[[], Any], threads: Threads
+    ) -> Fields:
+        hooks, loop = function._hooks.around_job, asyncio.get_running_loop()
+
+        def call_and_dump() -> Fields | Coroutine[Any, Any, Fields]:
+            try:
+                if not inspect.iscoroutine(result := call()):
+                    return ack_for(function, result)
+            except Exception as error:
+                self._log_failure(error)
+                raise
+            # A decorator has hidden an `async def`. The hooks have begun on this thread.
+            rest = self._allow_cancel(self._await(function, lambda: result))
+            return asyncio.run_coroutine_threadsafe(rest, loop).result() if hooks else rest
+
+        def begin() -> Fields | Coroutine[Any, Any, Fields]:
+            if self.job._stopping:
+                raise Stopped(self.job._stopping)
+            return _hooks.surround(hooks, self.job, call_and_dump)
+
+        self._interruptible = Interruptible()
+        fields, failure = await threads.run(functools.partial(self._interruptible.call, begin))
+        if failure is not None:
+            try:
+                raise failure
+            finally:
+                del failure  # Its traceback has this frame, and the cycle would keep the job's.
+        return fields if isinstance(fields, dict) else await fields
+
+    async def _await(self, function: Definition[Any], call: Callable[[], Any]) -> Fields:
+        try:
+            return ack_for(function, await call())
+        except Exception as error:
+            self._log_failure(error)
+            raise
+
+    async def _allow_cancel(self, work: Coroutine[Any, Any, Fields]) -> Fields:
+        self._cancellable = asyncio.current_task()
+        try:
+            return await work
+        finally:
+            self._cancellable = None
 
     async def _check_parent(self) -> None:
         """A parent that a command cancels never runs again, so it cannot tell its children."""
@@ -127,12 +182,12 @@ class Attempt:
             self.stop("cancelled")
 
     async def _watch_parent(self) -> None:
-        while not self.job.stopping:
+        while not self.job._stopping:
             await asyncio.sleep(PARENT_CHECK_S)
             await self._check_parent()
 
     async def _tick(self, registry: Registry) -> Outcome:
-        tick = decode(self._message["body"])
+        tick = decode(self._message.body or "")
         schedule, at = registry.schedules.get(tick["schedule"]), read_time(tick["at"])
         if not (schedule and schedule.has(at)):
             return self._unknown(f"schedule {tick['schedule']!r} at {tick['at']}")
@@ -142,6 +197,7 @@ class Attempt:
     def _unknown(self, what: str) -> Outcome:
         """Leaves a job to the newer workers of a rollout, for a while."""
         checkpoint, now = self.delivery.checkpoint, round(time.time() * 1000)
+        self.is_left_to_others = True
         if not (since := self.delivery.unknown_since):
             log.warning("this worker has no %s, and leaves job %s to others", what, self.job.id)
         if not since or now - since < ROLLOUT_S * 1000:
@@ -155,25 +211,43 @@ class Attempt:
         failure = Fail(f"no worker has {what}; deploy one that defines it, and redrive the job")
         return "nack", nack_for(failure) | {"checkpoint": checkpoint.text()}
 
+    def _log_failure(self, error: BaseException) -> None:
+        """Logs once, if possible in the job's own context, where its hooks have yet to end."""
+        if self.job._stopping or error is self._logged:
+            return
+        self._logged, meaning = error, meaning_of(error)
+        if isinstance(meaning, Fail | RetryAfter):
+            has_more = meaning.__cause__ is not None or meaning is not error
+            log.warning("%s has failed: %r", self, meaning, exc_info=error if has_more else None)
+        elif not isinstance(meaning, Snooze):
+            log.error("%s has failed", self, exc_info=error)
+
     def _outcome_of(self, error: BaseException) -> Outcome | None:
-        self.awaits_children = isinstance(error, _join.Waiting)
-        if reason := self.job.stopping:
+        meaning = meaning_of(error)
+        self.awaits_children = isinstance(meaning, _join.Waiting)
+        if reason := self.job._stopping:
             # A timeout fails the attempt, so it shows in a log with the default level.
             say = log.warning if reason == "timeout" else log.info
             say("%s has stopped: %s", self, reason)
             return None if reason == "shutdown" else ("nack", {})
-        if isinstance(error, Fail | RetryAfter):
-            log.warning("%s has failed: %r", self, error)
-        elif not isinstance(error, Snooze):
-            log.error("%s has failed", self, exc_info=error)
-        return "nack", nack_for(error)
+        self._log_failure(error)
+        if self.on_error and not isinstance(meaning, Snooze):
+            self.on_error(error)
+        if self.awaits_children and meaning is not error:
+            # Another join of the same task group may have gone on after this one's snooze.
+            return "nack", nack_for(meaning) | {"checkpoint": self.delivery.checkpoint.text()}
+        return "nack", nack_for(meaning)
 
 
-def dump_result(function: Function[..., Any], result: object) -> str:
+def fail(message: str) -> None:
+    raise Fail(message)
+
+
+def ack_for(function: Definition[Any], result: object) -> Fields:
     try:
-        text = function._signature.result.dump(result)
+        text = function._signature.dump_result(result)
     except Exception as error:
-        raise Fail(f"the result cannot be stored: {error}") from error
+        raise Fail(f"the result cannot be stored: {error}") from None
     if len(text.encode()) > RESULT_BYTES:
         raise Fail("the result has over 4 MiB; store it elsewhere, and return its address")
-    return text
+    return {} if result is None else {"result": text}

@@ -18,6 +18,7 @@ from msgspec.json import decode, encode
 
 from ._batching import Batcher, Results, Statuses, Watcher, batch_size
 from ._errors import Error, Rejected, Unavailable, is_invalid, is_queue_missing, read_error
+from ._message import Message, read_messages
 from ._threads import has_green_threads, on_shared_loop
 from ._transport import Transport
 from ._wire import Fields, check_queue_name, has_ended, log, millis, obstacle, read_status
@@ -120,7 +121,7 @@ class Channel(ABC):
                 unwrap(result)
             del entries[:size]
 
-    async def receive(self, session: str, count: int, wait_s: float) -> list[Fields]:
+    async def receive(self, session: str, count: int, wait_s: float) -> list[Message]:
         # With the same `attemptId`, a repeat gets the jobs of a response that was lost.
         fields = {"session": session, "max": count, "attemptId": os.urandom(16).hex()}
         body = encode(fields | {"waitMs": millis(wait_s)})
@@ -133,12 +134,12 @@ class Channel(ABC):
             except Rejected as error:
                 raise self._note_missing(error) from None
 
-        return list((await self.repeat(call))["messages"])
+        return read_messages(await self.repeat(call))
 
-    async def report(self, kind: Report, message: Fields, fields: Fields) -> bool:
+    async def report(self, kind: Report, handle: str, delivery: str, fields: Fields) -> bool:
         """Makes one try of a report about a delivery. Returns False if its lease is lost."""
         # A slow broker must not hold up the reports to others, or their jobs would stall.
-        handle, broker = message["receiptHandle"], message.get("delivery", "").rsplit(":", 3)[0]
+        broker = delivery.rsplit(":", 3)[0]
         with contextlib.suppress(Rejected):
             await self._submit(kind, encode({"receiptHandle": handle, **fields}), broker)
             return True

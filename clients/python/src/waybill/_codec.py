@@ -4,6 +4,8 @@ import functools
 import itertools
 import json
 import numbers
+import types
+import typing
 from collections.abc import Callable
 from pathlib import PurePath
 from typing import Any, NoReturn
@@ -11,6 +13,8 @@ from typing import Any, NoReturn
 import msgspec
 
 from . import _models
+from ._changes import SCALARS
+from ._unions import Loaders
 from ._wire import Fields
 
 ENVELOPE = "$waybill"
@@ -21,6 +25,10 @@ check_finite = json.JSONEncoder(allow_nan=False).encode
 
 class HasModel(Exception):
     """A value needs the slower path that checks models."""
+
+
+class Mismatch(ValueError):
+    """A value has another type than its annotation."""
 
 
 def refuse_model(_model: Any) -> NoReturn:
@@ -74,17 +82,29 @@ class Codec:
     """Writes and restores one parameter or result by its annotation."""
 
     def __init__(self, name: str, annotation: Any) -> None:
-        self._name, self.annotation = name, annotation
-        if _models.needs_pydantic(annotation):
+        self.name, self.annotation = name, annotation
+        self.uses_pydantic = _models.needs_pydantic(annotation)
+        # Whether JSON may fit several members of a union within the annotation.
+        self.has_loose_union = False
+        # The types whose values arrive unchanged, and so need no check.
+        self.safe_types = safe_types(annotation)
+        self.has_fields = may_have_fields(annotation)
+        if self.uses_pydantic:
             self._load = _models.loader(annotation)
-        else:
+            return
+        try:
             self._load = msgspec.json.Decoder(annotation, dec_hook=restore).decode
+        except TypeError:
+            self._load = Loaders(restore).of(annotation)
+            self.has_loose_union = True
 
     def load(self, text: bytes | msgspec.Raw) -> Any:
         try:
             return self._load(text)
         except (ValueError, msgspec.DecodeError) as error:
-            raise ValueError(f"{self._name}: {error}") from error
+            # msgspec gives a cause to the errors of the application's code, such as __post_init__.
+            kind = Mismatch if error.__cause__ is None else ValueError
+            raise kind(f"{self.name}: {error}") from error
 
     def dump(self, value: object, keeps_unset: bool = False) -> str:
         """A model can write what it does not read, so this finds a form that arrives unchanged."""
@@ -96,7 +116,7 @@ class Codec:
             form = functools.partial(_models.dump, by_alias=by_alias, omits_unset=omits)
             text = dumper(form)(value)
             try:
-                _models.check_same(value, self.load(text.encode()), self._name)
+                _models.check_same(value, self.load(text.encode()), self.name)
                 return text
             except ValueError as error:
                 problem = error
@@ -104,6 +124,25 @@ class Codec:
             f"{problem}; a model must read its own JSON, so check its aliases, validators, "
             "serializers and excluded fields, and give a union a discriminator"
         )
+
+
+def safe_types(annotation: Any) -> frozenset[type]:
+    if annotation is Any:
+        return SCALARS
+    is_union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
+    members = typing.get_args(annotation) if is_union else [annotation]
+    scalars = frozenset(kind for kind in SCALARS if kind in members)
+    # Beside other types, a str could arrive as a Path.
+    return scalars if len(scalars) == len(members) else scalars & {type(None)}
+
+
+def may_have_fields(annotation: Any) -> bool:
+    """Returns False for the common types that cannot drop a field."""
+    if parts := typing.get_args(annotation):
+        origin = typing.get_origin(annotation)
+        is_plain = origin in (list, dict, set, tuple, typing.Union, types.UnionType)
+        return not is_plain or any(map(may_have_fields, parts))
+    return annotation not in (Any, ..., bytes, list, dict, *SCALARS)
 
 
 def as_json(text: str | None) -> str:

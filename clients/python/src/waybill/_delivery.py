@@ -4,9 +4,11 @@ import asyncio
 import contextlib
 from typing import Literal
 
+from ._board import FREE, Cell, Progress, ProgressReport
 from ._channel import Channel
 from ._codec import Checkpoint
 from ._errors import Error
+from ._message import Message
 from ._threads import notify
 from ._wire import Fields
 
@@ -16,16 +18,23 @@ TIMED_OUT = ("--job-timeout", "--stall-timeout")
 
 
 class Delivery:
-    def __init__(self, channel: Channel, message: Fields) -> None:
+    def __init__(self, channel: Channel, message: Message) -> None:
         self.channel, self.message = channel, message
-        self.checkpoint = Checkpoint(message.get("checkpoint"))
+        self.checkpoint = Checkpoint(message.checkpoint)
         # Taken out, so that the next checkpoint removes it.
         self.unknown_since: int | None = self.checkpoint.state.pop("unknownSince", None)
         self.is_over = False
+        # With a cell, the worker's keeper sends the progress. Otherwise this event loop does.
+        self.cell: Cell | None = None
+        self._owns_cell = True
         self._loop = asyncio.get_running_loop()
-        self._progress: Fields = {}
+        self._progress: Progress | None = None
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
+
+    def borrow(self, cell: Cell) -> None:
+        """Uses the cell that another process has occupied, and will free."""
+        self.cell, self._owns_cell = cell, False
 
     async def save(self, is_blocking: bool) -> bool:
         """Stores the checkpoint, through any outage. Returns False if the lease is lost."""
@@ -33,7 +42,7 @@ class Delivery:
 
         async def call() -> bool:
             fields = {"checkpoint": self.checkpoint.text()}
-            return not self.is_over and await channel.report("extend", self.message, fields)
+            return not self.is_over and await self._extend(channel, fields)
 
         return await channel.repeat(call)
 
@@ -42,14 +51,18 @@ class Delivery:
     ) -> Literal["cancelled", "timeout", "lost"]:
         """Asks why the lease has ended. A rejected checkpoint can overtake the session's event."""
         channel = self.channel.twin(is_blocking)
-        job = await channel.details(self.message["messageId"], channel.timeout)
+        job = await channel.details(self.message.message_id, channel.timeout)
         if job.get("state") == "cancelled":
             return "cancelled"
         own = [it.get("error", "") for it in job.get("history", []) if it["attempt"] == attempt]
         return "timeout" if own and own[-1].endswith(TIMED_OUT) else "lost"
 
-    def report_progress(self, progress: Fields) -> None:
+    def report_progress(self, progress: Progress) -> None:
         """May be called on any thread, and in a tight loop."""
+        if cell := self.cell:
+            handle, name = self.message.receipt_handle, self.message.delivery
+            cell.board.write(cell.index, ProgressReport(cell.session, handle, name, progress))
+            return
         self._progress = progress
         if not self._has_news:
             self._has_news = True
@@ -57,8 +70,15 @@ class Delivery:
 
     def end(self) -> None:
         self.is_over = True
+        if self.cell and self._owns_cell:
+            self.cell.mark(FREE)
+        self.cell = None
         if self._reporter:
             self._reporter.cancel()
+
+    async def _extend(self, channel: Channel, fields: Fields) -> bool:
+        message = self.message
+        return await channel.report("extend", message.receipt_handle, message.delivery, fields)
 
     def _start_reporter(self) -> None:
         if not self.is_over and (not self._reporter or self._reporter.done()):
@@ -68,5 +88,5 @@ class Delivery:
         while self._has_news:
             self._has_news = False
             with contextlib.suppress(Error):
-                await self.channel.report("extend", self.message, {"progress": self._progress})
+                await self._extend(self.channel, {"progress": self._progress})
             await asyncio.sleep(PROGRESS_INTERVAL_S)

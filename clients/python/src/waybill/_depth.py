@@ -2,6 +2,7 @@
 
 from contextvars import ContextVar
 
+from ._message import Message
 from ._wire import Fields
 
 PROPERTY, MAX = "waybill-depth", 8
@@ -9,9 +10,9 @@ PROPERTY, MAX = "waybill-depth", 8
 of_job: ContextVar[str | None] = ContextVar("waybill depth", default=None)
 
 
-def enter(message: Fields) -> None:
+def enter(message: Message) -> None:
     """Notes the job that the current task runs."""
-    of_job.set(message["properties"].get(PROPERTY, "0"))
+    of_job.set(message.properties.get(PROPERTY, "0"))
 
 
 def current() -> Fields:

@@ -1,24 +1,21 @@
 """A function whose calls can be sent as jobs."""
 
-from __future__ import annotations
-
+import contextlib
 import functools
-import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
 from . import _depth, _trace
-from ._channel import Channel, QueueSpec
+from ._call import Call, Definition
+from ._channel import QueueSpec
 from ._client import Client
-from ._outcomes import Fail
+from ._hooks import Hooks, write_metadata
+from ._job import Job
 from ._run import Run
 from ._signature import Signature
 from ._transport import block
 from ._wire import Duration, Fields, check_name, millis, present
-
-if TYPE_CHECKING:
-    from ._job import Job
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -27,26 +24,14 @@ F = TypeVar("F", bound="Function[..., Any]")
 ID_BYTES = 512
 
 
-class Call(Generic[R]):
-    """A job that is not sent yet, for `Job.gather` and `Queue.schedule`."""
-
-    def __init__(self, function: Function[..., R], body: str) -> None:
-        self._function = function
-        self._message = function._fields | {"body": body}
-
-
-class Function(Generic[P, R]):
+class Function(Definition[R], Generic[P, R]):
     """What `@queue.job` makes of a function."""
 
     def __init__(
-        self, client: Client, queue: QueueSpec, handler: Callable[..., Any], name: str
+        self, client: Client, queue: QueueSpec, hooks: Hooks, handler: Callable[..., Any], name: str
     ) -> None:
         functools.update_wrapper(self, handler, updated=())
-        self._client, self._queue, self._handler = client, queue, handler
-        self._name = check_name(name)
-        self._signature = Signature(handler, name)
-        self._is_async = inspect.iscoroutinefunction(handler)
-        self._fields: Fields = {"tag": name}
+        super().__init__(client, queue, hooks, handler, Signature(handler, check_name(name), Job))
 
     def __repr__(self) -> str:
         return f"<Function {self._name} of queue {self._queue.name}>"
@@ -57,11 +42,11 @@ class Function(Generic[P, R]):
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Sends a job, which is durable on return. Raises `Rejected` or `Unavailable`."""
-        return Run(self, block(self._channel(True).send(self._message(args, kwargs))))
+        return Run(self, block(self._send(args, kwargs, is_blocking=True)))
 
     async def asend(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Like `send`, for asyncio."""
-        return Run(self, await self._channel(False).send(self._message(args, kwargs)))
+        return Run(self, await self._send(args, kwargs, is_blocking=False))
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Describes a job for a join or a schedule, and sends nothing."""
@@ -81,6 +66,7 @@ class Function(Generic[P, R]):
         unique_key: str | None = None,
         id: str | None = None,
         order_key: str | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> F:
         """Returns a copy whose jobs have these options.
 
@@ -94,6 +80,7 @@ class Function(Generic[P, R]):
             unique_key: While a job with this key is unfinished, `send` returns that job.
             id: While the server retains a job with this id, `send` returns that job.
             order_key: In an ordered queue, jobs with the same key run one at a time, in order.
+            metadata: Texts that the job gets beside its arguments. They add to earlier ones.
         """
         if priority is not None and priority not in range(10):
             raise ValueError(f"priority must be from 0 to 9, not {priority!r}")
@@ -103,26 +90,23 @@ class Function(Generic[P, R]):
         )
         if id is not None:
             fields |= {"messageId": check_id(id), "once": True}
+        if metadata:
+            fields["properties"] = fields.get("properties", {}) | write_metadata(metadata)
         set_time(fields, delay, "delayMs", "deliverAt")
         set_time(fields, expires, "expireAfterMs", "expireAt")
         copy = object.__new__(type(self))
         vars(copy).update(vars(self), _fields=fields)
         return copy
 
-    def _channel(self, is_blocking: bool) -> Channel:
-        return self._client._channel(self._queue, is_blocking)
-
-    def _message(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
-        message = self._fields | {"body": self._signature.dump_arguments(args, kwargs)}
+    async def _send(self, args: tuple[Any, ...], kwargs: Fields, is_blocking: bool) -> str:
+        message: Fields = self._fields | {"body": self._signature.dump_arguments(args, kwargs)}
         if properties := _trace.current() | _depth.current():
-            message["properties"] = properties
-        return message
-
-    def _bind(self, job: Job, body: str) -> Callable[[], Any]:
-        try:
-            return functools.partial(self._handler, job, **self._signature.load_arguments(body))
-        except Exception as error:
-            raise Fail(f"invalid arguments for {self._name}: {error}") from error
+            message["properties"] = message.get("properties", {}) | properties
+        if not self._hooks.around_send:
+            return await self._channel(is_blocking).send(message)
+        with contextlib.ExitStack() as stack:
+            self._enter_hooks(stack, message)
+            return await self._channel(is_blocking).send(message)
 
 
 class AsyncFunction(Function[P, R]):
@@ -133,11 +117,6 @@ class AsyncFunction(Function[P, R]):
         def __call__(  # type: ignore[override]
             self, job: Job, /, *args: P.args, **kwargs: P.kwargs
         ) -> Coroutine[Any, Any, R]: ...
-
-
-def check_call(call: object) -> None:
-    if not isinstance(call, Call):
-        raise TypeError(f"expected function.call(...), not {call!r}")
 
 
 def check_texts(**options: object) -> None:

@@ -3,14 +3,16 @@
 import asyncio
 import functools
 import inspect
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Literal, TypeVar
 
 from . import _join
+from ._board import Progress
+from ._call import Call, check_call
 from ._codec import Checkpoint
 from ._delivery import Delivery
-from ._function import Call, check_call
+from ._hooks import read_metadata
 from ._outcomes import Stopped, describe
 from ._run import EndedRun, Run
 from ._transport import block
@@ -25,10 +27,12 @@ class Job:
 
     Attributes:
         id: The same in every attempt.
+        function: The name of its function.
         attempt: From 1.
+        is_last_attempt: Whether the queue allows no retry after this attempt.
+        metadata: What the sender has added beside the arguments.
         tenant: The sender's option.
         tick: The planned time in UTC, if a schedule has sent the job.
-        stopping: Why the job must stop, or None.
     """
 
     def __init__(
@@ -39,16 +43,49 @@ class Job:
         tenant: str | None = None,
         tick: datetime | None = None,
         checkpoint: object = None,
+        function: str = "test",
+        is_last_attempt: bool = False,
+        metadata: Mapping[str, str] | None = None,
     ) -> None:
         self.id, self.attempt, self.tenant, self.tick = id, attempt, tenant, tick
-        self.stopping: StopReason | None = None
+        self.function, self.is_last_attempt = function, is_last_attempt
+        self.metadata = dict(metadata) if metadata else {}
+        self._stopping: StopReason | None = None
+        # A job that knows of its stop is cleaning up, so its worker leaves it more time.
+        self._knows_of_stop = False
         self._delivery: Delivery | None = None
         self._checkpoint = Checkpoint()
         if checkpoint is not None:
             self._checkpoint.set(checkpoint)
 
+    @classmethod
+    def _receive(cls, delivery: Delivery) -> "Job":
+        message, settings = delivery.message, delivery.channel._settings
+        properties = message.properties
+        job = cls(
+            id=message.message_id,
+            attempt=message.delivery_attempt,
+            tenant=properties.get("tenant"),
+            function=message.tag,
+            is_last_attempt=settings is not None and message.delivery_attempt > settings["retries"],
+            metadata=read_metadata(properties) if properties else None,
+        )
+        job._delivery, job._checkpoint = delivery, delivery.checkpoint
+        return job
+
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"
+
+    @property
+    def stopping(self) -> StopReason | None:
+        """Why the job must stop, or None."""
+        if reason := self._stopping:
+            self._knows_of_stop = True
+        return reason
+
+    @stopping.setter
+    def stopping(self, reason: StopReason | None) -> None:
+        self._stopping = reason
 
     @property
     def checkpoint(self) -> Any:
@@ -70,8 +107,8 @@ class Job:
         if self._delivery:
             fraction = None if fraction is None else float(fraction)
             if fraction is not None and not 0 <= round(fraction, 2) <= 1:
-                warn_of_range(self._delivery.message["tag"])
-            self._delivery.report_progress({"fraction": fraction, "text": printable(text[:256])})
+                warn_of_range(self.function)
+            self._delivery.report_progress(Progress(fraction, printable(text[:256])))
 
     def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
         """Sends each call once, and returns these children when all have ended.
@@ -106,12 +143,17 @@ class Job:
         return [EndedRun(call._function, id, ends[id]) for id, call in children.items()]
 
     async def _run_here(self, id: str, call: Call[R], is_blocking: bool) -> Fields:
-        child = Job(id=id, tenant=call._message.get("tenant", self.tenant))
-        end = {"messageId": id, "attempts": 1, "endedAt": 0}
+        child = Job(
+            id=id,
+            tenant=call._message.get("tenant", self.tenant),
+            function=call._function._name,
+            metadata=read_metadata(call._message.get("properties", {})),
+        )
+        end = {"messageId": id, "tag": child.function, "attempts": 1, "endedAt": 0}
         try:
             if inspect.iscoroutine(result := call._function._bind(child, call._message["body"])()):
                 result = asyncio.run(result) if is_blocking else await result
-            text = call._function._signature.result.dump(result)
+            text = call._function._signature.dump_result(result)
             return end | {"state": "succeeded", "result": text}
         except Exception as error:
             return end | {"state": "failed", "error": describe(error)}

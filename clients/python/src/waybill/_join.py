@@ -6,22 +6,21 @@ import contextlib
 import hashlib
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.json import decode
 
 from . import _depth, _trace
 from ._batching import BATCH_ENTRIES, Statuses
+from ._call import Call
 from ._channel import Channel
 from ._codec import Checkpoint, dumps
 from ._delivery import Delivery
 from ._errors import Error, Unavailable
+from ._message import Message
 from ._outcomes import Fail, Snooze
 from ._saved_ends import SavedEnds
 from ._wire import Fields, has_ended, log, present
-
-if TYPE_CHECKING:
-    from ._function import Call
 
 PARENT = "waybill-parent"
 PREFIX_BYTES = 100
@@ -51,7 +50,7 @@ class Join:
             )
         self._ended_count: int = self._state["ended"]
         self._is_queued = False
-        id, own_channel = parent.message["messageId"], parent.channel.twin(is_blocking)
+        id, own_channel = parent.message.message_id, parent.channel.twin(is_blocking)
         self._saved = SavedEnds(own_channel, id, prefix_of(id, name), self._state)
         saved_at = self._state.get("savedAt", self._state["since"])
         self._must_save = time.time() * 1000 - saved_at > SAVE_EVERY_MS
@@ -92,7 +91,7 @@ class Join:
         return failure
 
     def _note(self, error: Unavailable) -> str:
-        log.warning("cannot join job %s: %s; retrying", self._parent.message["messageId"], error)
+        log.warning("cannot join job %s: %s; retrying", self._parent.message.message_id, error)
         return f"; {error}"
 
     async def _send_rest(self, save: Callable[[], Awaitable[None]]) -> None:
@@ -106,16 +105,22 @@ class Join:
 
     async def _send(self, ids: list[str], once: bool = True) -> None:
         parent, is_ordered = self._parent.message, (await self._channel.declare()).get("ordered")
-        origin = {PARENT: f"{parent['topic']}/{parent['messageId']}"}
+        origin = {PARENT: f"{parent.topic}/{parent.message_id}"}
         inherited = present(
-            tenant=parent["properties"].get("tenant"),
-            priority=None if is_ordered else parent.get("priority"),
-            properties=_trace.current() | _depth.current() | origin,
+            tenant=parent.properties.get("tenant"),
+            priority=None if is_ordered else parent.priority,
             once=once,
         )
-        await self._channel.send_once(
-            [inherited | self._children[id]._message | {"messageId": id} for id in ids]
-        )
+        properties = _trace.current() | _depth.current() | origin
+        sends = []
+        for id in ids:
+            call = self._children[id]
+            own = {"messageId": id, "properties": call._message.get("properties", {}) | properties}
+            sends.append((call._function, inherited | call._message | own))
+        with contextlib.ExitStack() as stack:
+            for function, message in sends:
+                function._enter_hooks(stack, message)
+            await self._channel.send_once([message for _, message in sends])
 
     async def _have_all_ended(self) -> bool:
         """Reads on from the first unfinished child, up to a batch that has another."""
@@ -221,12 +226,12 @@ async def cancel(channel: Channel, id: str) -> bool:
     return True
 
 
-async def cancel_orphan(channel: Channel, child: Fields) -> bool:
+async def cancel_orphan(channel: Channel, child: Message) -> bool:
     """Cancels a child if its parent is cancelled. In doubt, the child runs."""
-    queue, _, id = child["properties"][PARENT].partition("/")
+    queue, _, id = child.properties[PARENT].partition("/")
     try:
         parent = await channel.sibling(queue).status(id)
         is_orphan = parent is not None and parent["state"] == "cancelled"
-        return is_orphan and await cancel(channel, child["messageId"])
+        return is_orphan and await cancel(channel, child.message_id)
     except (Error, ValueError):
         return False

@@ -1,31 +1,42 @@
-"""The child process that holds a session's stream, where no job can block it.
+"""The child process that holds a worker's sessions and sends its progress, beyond any job's reach.
 
 It prints each event as a line of JSON, and ends with its parent.
 """
 
+import asyncio
 import contextlib
+import math
 import os
 import select
+import signal
 import sys
 import time
+from collections.abc import Coroutine
 from threading import Thread
+from typing import Any
 
-from msgspec.json import decode, encode
+import msgspec
 
+from ._board import RUNNING, Board, ProgressReport, key_of
+from ._channel import AsyncChannel, Channel, QueueSpec
 from ._errors import Error, Rejected, is_queue_missing
-from ._transport import Endpoint, Transport, block
-from ._wire import Fields
+from ._keeper_wire import Event, KeeperOrder, SessionOrder
+from ._transport import Transport
 
 RETRY_S = 0.5
+LOOK_EVERY_S, PROGRESS_INTERVAL_S = 0.05, 0.25
 
 
 def main() -> None:
     if not (line := sys.stdin.buffer.readline()):
         return
-    parent, endpoint, path, fields = decode(line, type=tuple[int, Endpoint, str, Fields])
-    transport = Transport(endpoint, is_blocking=True)
+    order = msgspec.json.decode(line, type=KeeperOrder)
     os.set_blocking(1, False)
-    Thread(target=open_streams, args=(transport, path, fields), daemon=True).start()
+    Thread(target=watch_parent, args=(order.parent,), daemon=True).start()
+    asyncio.run(Keeping(order).run())
+
+
+def watch_parent(parent: int) -> None:
     # The input ends at an exec, which keeps the parent's id. It need not end at the parent's death,
     # because a process that a job forks inherits the pipe.
     while os.getppid() == parent and not select.select([0], [], [], 0.1)[0]:
@@ -33,27 +44,122 @@ def main() -> None:
     os._exit(0)
 
 
-def open_streams(transport: Transport, path: str, fields: Fields) -> None:
-    body = encode(fields)
-    while True:
-        reader = Thread(target=block, args=(read_stream(transport, path, body),), daemon=True)
-        reader.start()
-        reader.join(fields["forMs"] / 1000 * 2 / 3 - RETRY_S)  # The next stream overlaps this one.
-        time.sleep(RETRY_S)
+class Keeping:
+    def __init__(self, order: KeeperOrder) -> None:
+        self._order = order
+        self._board = None if order.board is None else Board(order.board, order.board_size)
+        self._channels: dict[str, Channel] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        # By cell: the newest report that is not sent yet, or None during the pause after one.
+        self._progress: dict[int, ProgressReport | None] = {}
+        # By the key of a stopped delivery: the time from which it counts as stuck.
+        self._stuck_at: dict[int, float] = {}
+
+    async def run(self) -> None:
+        endpoints = {session.endpoint for session in self._order.sessions}
+        transports = {endpoint: Transport(endpoint, is_blocking=False) for endpoint in endpoints}
+        for session in self._order.sessions:
+            transport = transports[session.endpoint]
+            self._channels[session.name] = AsyncChannel(QueueSpec(session.queue), transport, alone)
+            self._spawn(self._open_streams(session))
+        while True:
+            is_busy = self._board is not None and self._look(self._board)
+            await asyncio.sleep(LOOK_EVERY_S if is_busy else PROGRESS_INTERVAL_S)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _open_streams(self, session: SessionOrder) -> None:
+        while True:
+            reader = self._spawn(self._read_stream(session))
+            # The next stream overlaps this one.
+            await asyncio.wait([reader], timeout=session.stream_ms / 1000 * 2 / 3 - RETRY_S)
+            await asyncio.sleep(RETRY_S)
+
+    async def _read_stream(self, session: SessionOrder) -> None:
+        name, path = session.name, f"groups/{session.queue}/sessions"
+        fields = {"session": name, "concurrency": session.concurrency, "forMs": session.stream_ms}
+        events = self._channels[name].transport.events("POST", path, msgspec.json.encode(fields))
+        try:
+            async for kind, data in events:
+                if kind not in ("ready", "stop", "drain", "ending"):
+                    continue
+                event = msgspec.convert(data | {"session": name, "kind": kind}, Event)
+                if kind == "stop":
+                    self._note_stop(session, event)
+                emit(event)
+        except Error as error:
+            if isinstance(error, Rejected) and not is_queue_missing(error):
+                emit(Event(name, "rejected", message=str(error), code=error.code))
+            else:
+                emit(Event(name, "broken", message=str(error)))
+
+    def _note_stop(self, session: SessionOrder, stop: Event) -> None:
+        if (patience_s := self._order.blocked_s) is not None:
+            if stop.reason != "timeout":
+                patience_s += session.job_timeout_s
+            key = key_of(session.name, stop.delivery)
+            self._stuck_at.setdefault(key, time.monotonic() + patience_s)
+
+    def _look(self, board: Board) -> bool:
+        """Acts on the board. Returns whether a job has reported lately."""
+        for index, report in board.take_news():
+            if index not in self._progress:
+                self._spawn(self._send_progress(index))
+            self._progress[index] = report
+        if self._stuck_at and self._is_worker_blocked(board):
+            self._end_worker()
+        return bool(self._progress)
+
+    async def _send_progress(self, index: int) -> None:
+        try:
+            while report := self._progress[index]:
+                self._progress[index] = None
+                channel, fields = self._channels[report.session], {"progress": report.progress}
+                with contextlib.suppress(Error):
+                    await channel.report("extend", report.handle, report.delivery, fields)
+                await asyncio.sleep(PROGRESS_INTERVAL_S)
+        finally:
+            del self._progress[index]
+
+    def _is_worker_blocked(self, board: Board) -> bool:
+        """Returns whether the worker has missed a stop for long, and has no sound job left."""
+        untold = board.keys(RUNNING)
+        self._stuck_at = {key: at for key, at in self._stuck_at.items() if key in untold}
+        now = time.monotonic()
+        is_overdue = all(self._stuck_at.get(key, math.inf) < now for key in untold)
+        # A worker that has seen all stops runs, and deals with its jobs itself.
+        return bool(untold) and is_overdue and self._has_stayed(board)
+
+    def _has_stayed(self, board: Board) -> bool:
+        """After a pause of the whole machine, the worker has yet to read its events."""
+        before = board.keys(RUNNING)
+        time.sleep(1)
+        return before == board.keys(RUNNING)
+
+    def _end_worker(self) -> None:
+        with contextlib.suppress(OSError):
+            print(
+                "a job that must stop blocks the worker's interpreter or event loop, so the worker "
+                "exits; with processes=, only that job would end",
+                file=sys.stderr,
+                flush=True,
+            )
+        # The first signal prints the stacks, and also ends a container's first process.
+        for number in (signal.SIGXCPU, signal.SIGKILL):
+            if os.getppid() == self._order.parent:
+                os.kill(self._order.parent, number)
+                time.sleep(1)
 
 
-async def read_stream(transport: Transport, path: str, body: bytes) -> None:
-    try:
-        async for event, data in transport.events("POST", path, body):
-            emit(event, data)
-    except Error as error:
-        if isinstance(error, Rejected) and not is_queue_missing(error):
-            emit("rejected", {"message": str(error), "code": error.code})
-        else:
-            emit("broken", {"message": str(error)})
+def alone(queue: QueueSpec, _is_blocking: bool) -> Channel:
+    raise LookupError(f"the keeper has no other channel of queue {queue.name}")
 
 
-def emit(event: str, data: Fields) -> None:
+def emit(event: Event) -> None:
     # The pipe of a blocked parent may be full. Each new stream repeats the events that still hold.
     with contextlib.suppress(OSError):
-        os.write(1, encode([event, data]) + b"\n")
+        os.write(1, msgspec.json.encode(event) + b"\n")

@@ -2,6 +2,8 @@
 
 import os
 import traceback
+from collections.abc import Sequence
+from typing import Any
 
 from ._errors import JobFailed
 from ._wire import Duration, Fields, millis, present, printable
@@ -38,6 +40,34 @@ class Snooze(BaseException):
 
 class Stopped(BaseException):
     """The job must stop, for the reason in `job.stopping`. Clean up, and let it pass."""
+
+
+def meaning_of(error: BaseException) -> BaseException:
+    """Returns the error that decides the outcome, also from within an exception group."""
+    if not is_group(error):
+        return error
+    errors = leaves_of(error)
+    # No retry can mend these, whatever else has gone wrong.
+    for leaf in errors:
+        if isinstance(leaf, Fail | JobFailed):
+            return leaf
+    retries = [leaf for leaf in errors if isinstance(leaf, RetryAfter)]
+    snoozes = [leaf for leaf in errors if isinstance(leaf, Snooze)]
+    if len(retries) + len(snoozes) < len(errors):
+        return error
+    waits: Sequence[RetryAfter | Snooze] = retries or snoozes
+    return max(waits, key=lambda wait: wait._nack.get("delayMs") or 0)
+
+
+def is_group(error: BaseException) -> bool:
+    """Before Python 3.11, anyio and trio have the class from a package."""
+    return any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)
+
+
+def leaves_of(error: Any) -> list[BaseException]:
+    if not is_group(error):
+        return [error]
+    return [leaf for member in error.exceptions for leaf in leaves_of(member)]
 
 
 def nack_for(error: BaseException) -> Fields:

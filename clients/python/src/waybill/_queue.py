@@ -2,26 +2,37 @@
 
 import datetime
 import functools
-import os
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec.json import encode
 
-from . import _client
-from ._attempt import Registry
-from ._channel import QueueSpec
+from . import _client, _hooks, _manage, _work
+from ._blocking import run_blocking
+from ._call import Call, check_call
+from ._channel import Channel, QueueSpec
 from ._client import Client
-from ._function import AsyncFunction, Call, Function, check_call
+from ._drainer import Drain, Drainer
+from ._function import AsyncFunction, Function, check_texts
+from ._hooks import Send
 from ._job import Job
+from ._manage import State
+from ._registry import Registry
 from ._schedule import Missed, Overlap, Schedule
 from ._threads import Threads
-from ._wire import Duration, check_name, check_queue_name, millis, present, seconds
-from ._worker import Drainer, Worker, run_blocking
+from ._transport import block
+from ._wire import Duration, Fields, Status, check_name, check_queue_name, millis, present
 
 P = ParamSpec("P")
 R = TypeVar("R")
+StartHook = TypeVar("StartHook", bound=Callable[[], object])
+JobHook = TypeVar(
+    "JobHook",
+    bound=Callable[[Job], AbstractContextManager[object] | AbstractAsyncContextManager[object]],
+)
+SendHook = TypeVar("SendHook", bound=Callable[[Send], AbstractContextManager[object]])
 
 
 class Decorator(Protocol):
@@ -93,7 +104,7 @@ class Queue:
         )
         self._spec = QueueSpec(check_queue_name(name), encode(settings))
         self._client = client or _client.default
-        self._registry = Registry()
+        self._registry = Registry(self._client, self._spec)
         self._drained_parents: set[str] = set()
 
     def __repr__(self) -> str:
@@ -117,11 +128,32 @@ class Queue:
         if not callable(handler):
             raise TypeError(f"expected a function; for a name, use @queue.job(name={handler!r})")
         name = handler.__name__ if name is None else name
-        # A notebook may define the same function again.
-        if (other := self._registry.functions.get(name)) and origin(other) != origin(handler):
-            raise ValueError(f"{origin(other)} has the name {name}; use @queue.job(name=...)")
-        self._registry.functions[name] = Function(self._client, self._spec, handler, name)
-        return self._registry.functions[name]
+        hooks = self._registry.hooks
+        function: Function[..., Any] = Function(self._client, self._spec, hooks, handler, name)
+        self._registry.add_function(function)
+        return function
+
+    def on_start(self, hook: StartHook, /) -> StartHook:
+        """Decorates a function that runs once in each process, before that process's first job."""
+        self._registry.add_hook(self._registry.hooks.on_start, hook)
+        return hook
+
+    def around_job(self, hook: JobHook, /) -> JobHook:
+        """Decorates a context manager that surrounds each job, in the job's thread or task.
+
+        It sees the job's exception. It can raise another, but cannot make a success of it.
+        """
+        _hooks.check_manager(hook)
+        self._registry.add_hook(self._registry.hooks.around_job, hook)
+        return hook
+
+    def around_send(self, hook: SendHook, /) -> SendHook:
+        """Decorates a context manager that surrounds each send, and may add metadata."""
+        _hooks.check_manager(hook)
+        if _hooks.is_async(hook):
+            raise TypeError("a hook around sends also serves send(), so it cannot be asynchronous")
+        self._registry.add_hook(self._registry.hooks.around_send, hook)
+        return hook
 
     def schedule(
         self,
@@ -156,56 +188,209 @@ class Queue:
         self._registry.schedules[name] = Schedule(name, cron, zone, call._message, overlap, missed)
 
     def work(
-        self, concurrency: int | None = None, *, drain_timeout: Duration | None = None
+        self,
+        concurrency: int | None = None,
+        *,
+        processes: int | None = None,
+        drain_timeout: Duration | None = None,
+        max_jobs: int | None = None,
+        max_idle: Duration | None = None,
+        max_jobs_per_process: int | None = None,
+        max_memory_per_process: int | None = None,
     ) -> None:
-        """Runs jobs until SIGTERM or Ctrl-C, finishes those that have begun, and returns.
-
-        A second signal, or `drain_timeout` after the first, stops them without using an attempt.
-        The worker waits through outages, and raises `Rejected` if it lacks a permission.
-        `concurrency` is by default that in `WAYBILL_CONCURRENCY`, or 1.
-        """
-        concurrency = _concurrency(concurrency)
-        create = functools.partial(self._worker, concurrency, drain_timeout)
-        run_blocking(create, uses_caller=concurrency == 1, has_signals=True)
+        """Runs jobs until SIGTERM or Ctrl-C. It is `waybill.work` with this queue."""
+        work(
+            self,
+            concurrency=concurrency,
+            processes=processes,
+            drain_timeout=drain_timeout,
+            max_jobs=max_jobs,
+            max_idle=max_idle,
+            max_jobs_per_process=max_jobs_per_process,
+            max_memory_per_process=max_memory_per_process,
+        )
 
     async def awork(
-        self, concurrency: int | None = None, *, drain_timeout: Duration | None = None
+        self,
+        concurrency: int | None = None,
+        *,
+        drain_timeout: Duration | None = None,
+        max_jobs: int | None = None,
+        max_idle: Duration | None = None,
     ) -> None:
         """Like `work`, in the running event loop. Cancelling the task counts as a signal."""
-        await self._worker(_concurrency(concurrency), drain_timeout, Threads()).run()
+        await awork(
+            self,
+            concurrency=concurrency,
+            drain_timeout=drain_timeout,
+            max_jobs=max_jobs,
+            max_idle=max_idle,
+        )
 
-    def drain(self) -> int:
-        """Runs jobs on this thread until none is ready, and returns their number. For tests."""
-        ids: set[str] = set()
-        run_blocking(functools.partial(self._drainer, ids), uses_caller=True, has_signals=False)
-        return len(ids)
+    def drain(self, *, raise_errors: bool = False, skip_delays: bool = False) -> int:
+        """Runs jobs on this thread until none is ready, and returns their number. For tests.
 
-    async def adrain(self) -> int:
+        Args:
+            raise_errors: The first exception of a job ends the call, which raises it.
+            skip_delays: Jobs that wait for a retry, a snooze or a delay run too.
+        """
+        drain = self._new_drain(raise_errors, skip_delays)
+        run_blocking(functools.partial(self._drainer, drain), uses_caller=True)
+        return drain.count()
+
+    async def adrain(self, *, raise_errors: bool = False, skip_delays: bool = False) -> int:
         """Like `drain`, in the running event loop."""
-        ids: set[str] = set()
-        await self._drainer(ids, Threads()).run()
-        return len(ids)
+        drain = self._new_drain(raise_errors, skip_delays)
+        await self._drainer(drain, Threads()).run()
+        return drain.count()
 
-    def _worker(self, concurrency: int, drain_timeout: Duration | None, threads: Threads) -> Worker:
-        channel = self._client._channel(self._spec, is_blocking=False)
-        timeout = None if drain_timeout is None else seconds(drain_timeout)
-        return Worker(channel, self._registry, threads, concurrency, timeout)
+    def counts(self) -> dict[str, int]:
+        """Returns the number of jobs in each state. Snoozed jobs count as `retrying`."""
+        return block(_manage.counts(self._channel(True)))
 
-    def _drainer(self, ids: set[str], threads: Threads) -> Worker:
-        channel = self._client._channel(self._spec, is_blocking=False)
-        return Drainer(channel, self._registry, threads, ids, self._drained_parents)
+    async def acounts(self) -> dict[str, int]:
+        """Like `counts`, for asyncio."""
+        return await _manage.counts(self._channel(False))
+
+    def jobs(
+        self,
+        state: State,
+        *,
+        function: Function[..., object] | str | None = None,
+        tenant: str | None = None,
+        error: str | None = None,
+        arguments: bool = False,
+    ) -> Generator[Status, None, None]:
+        """Yields the jobs in a state that meet all conditions.
+
+        Args:
+            state: Snoozed jobs are among those that are `retrying`.
+            function: A function of this queue, or its name.
+            tenant: The sender's option.
+            error: A part of the last error.
+            arguments: Whether to read each job's arguments, which takes a request for each.
+        """
+        selection = self._select(state, function, tenant, error)
+        return _manage.iterate(_manage.jobs(self._channel(True), selection, arguments))
+
+    async def ajobs(
+        self,
+        state: State,
+        *,
+        function: Function[..., object] | str | None = None,
+        tenant: str | None = None,
+        error: str | None = None,
+        arguments: bool = False,
+    ) -> AsyncGenerator[Status, None]:
+        """Like `jobs`, for `async for`."""
+        selection = self._select(state, function, tenant, error)
+        async for status in _manage.jobs(self._channel(False), selection, arguments):
+            yield status
+
+    def redrive(
+        self,
+        *,
+        function: Function[..., object] | str | None = None,
+        tenant: str | None = None,
+        error: str | None = None,
+    ) -> int:
+        """Begins the failed jobs again that `jobs` would yield, and returns their number."""
+        selection = self._select("failed", function, tenant, error)
+        return block(_manage.change(self._channel(True), "redrive", selection))
+
+    async def aredrive(
+        self,
+        *,
+        function: Function[..., object] | str | None = None,
+        tenant: str | None = None,
+        error: str | None = None,
+    ) -> int:
+        """Like `redrive`, for asyncio."""
+        selection = self._select("failed", function, tenant, error)
+        return await _manage.change(self._channel(False), "redrive", selection)
+
+    def _channel(self, is_blocking: bool) -> Channel:
+        return self._client._channel(self._spec, is_blocking)
+
+    def _select(
+        self,
+        state: State,
+        function: Function[..., object] | str | None,
+        tenant: str | None,
+        error: str | None,
+    ) -> Fields:
+        if isinstance(function, Function):
+            if function._queue.name != self._spec.name:
+                raise ValueError(f"the function belongs to queue {function._queue.name}")
+            function = function._name
+        check_texts(function=function, tenant=tenant, error=error)
+        return present(state=state, tag=function, tenant=tenant, error=error)
+
+    def _new_drain(self, raises_errors: bool, skips_delays: bool) -> Drain:
+        parents = self._drained_parents
+        return Drain(raises_errors=raises_errors, skips_delays=skips_delays, parents=parents)
+
+    def _drainer(self, drain: Drain, threads: Threads) -> Drainer:
+        (feed,) = _work.create_feeds([self._registry], 1, threads, _work.Options())
+        return Drainer(feed, drain)
 
 
-def origin(function: object) -> str:
-    return f"{function.__module__}.{getattr(function, '__qualname__', id(function))}"
+def work(
+    *queues: Queue,
+    concurrency: int | None = None,
+    processes: int | None = None,
+    drain_timeout: Duration | None = None,
+    max_jobs: int | None = None,
+    max_idle: Duration | None = None,
+    max_jobs_per_process: int | None = None,
+    max_memory_per_process: int | None = None,
+) -> None:
+    """Runs the jobs of the queues until SIGTERM or Ctrl-C, finishes those that have begun, returns.
+
+    The worker waits through outages. It raises `Rejected` if it lacks a permission, and `Error` if
+    all its jobs are stuck or a child process cannot start.
+
+    Args:
+        queues: They take turns, so none starves another.
+        concurrency: The jobs at once, over all queues. The default is `WAYBILL_CONCURRENCY`, or
+            else `processes`, or else 1.
+        processes: Jobs run in this many child processes, one in each at a time. A child imports
+            the main script and the modules that define the functions.
+        drain_timeout: This long after a signal, or at a second one, the running jobs are stopped
+            without using an attempt.
+        max_jobs: The worker returns after this many jobs.
+        max_idle: The worker returns after this long without a job.
+        max_jobs_per_process: A child is replaced after this many jobs.
+        max_memory_per_process: A child is replaced if it has more bytes than this after a job.
+    """
+    options = _work.Options(
+        concurrency=concurrency,
+        processes=processes,
+        drain_timeout=drain_timeout,
+        max_jobs=max_jobs,
+        max_idle=max_idle,
+        max_jobs_per_process=max_jobs_per_process,
+        max_memory_per_process=max_memory_per_process,
+    )
+    _work.work(registries_of(queues), options)
 
 
-def _concurrency(given: int | None, default: int = 1) -> int:
-    if given is not None:
-        if not isinstance(given, int):
-            raise TypeError(f"concurrency must be an int, not {given!r}")
-        return given
-    text = os.environ.get("WAYBILL_CONCURRENCY") or str(default)
-    if not text.isdecimal():
-        raise ValueError(f"WAYBILL_CONCURRENCY must be a whole number, not {text!r}")
-    return int(text)
+async def awork(
+    *queues: Queue,
+    concurrency: int | None = None,
+    drain_timeout: Duration | None = None,
+    max_jobs: int | None = None,
+    max_idle: Duration | None = None,
+) -> None:
+    """Like `work`, in the running event loop. Cancelling the task counts as a signal."""
+    options = _work.Options(
+        concurrency=concurrency, drain_timeout=drain_timeout, max_jobs=max_jobs, max_idle=max_idle
+    )
+    await _work.awork(registries_of(queues), options)
+
+
+def registries_of(queues: tuple[Queue, ...]) -> list[Registry]:
+    for queue in queues:
+        if not isinstance(queue, Queue):
+            raise TypeError(f"expected queues, as in work(videos, mails), not {queue!r}")
+    return [queue._registry for queue in queues]

@@ -1,20 +1,16 @@
 """A job as its sender sees it."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING, Generic, TypeVar, cast
+from typing import Generic, TypeVar, cast
 
-from . import _join
+from . import _join, _manage
+from ._call import Definition
 from ._codec import as_json
 from ._errors import Error, JobFailed, JobNotFound, Rejected
 from ._transport import block
 from ._wire import Duration, Fields, Status, read_status, seconds
-
-if TYPE_CHECKING:
-    from ._function import Function
 
 R = TypeVar("R", covariant=True)
 
@@ -22,7 +18,7 @@ R = TypeVar("R", covariant=True)
 class Run(Generic[R]):
     """A job that was sent. `function.get(run.id)` finds it again in any process."""
 
-    def __init__(self, function: Function[..., R], id: str) -> None:
+    def __init__(self, function: Definition[R], id: str) -> None:
         self.id = id
         self._function = function
 
@@ -40,13 +36,29 @@ class Run(Generic[R]):
         """Like `result`, for asyncio."""
         return self._read_result(await self._wait(timeout, is_blocking=False))
 
-    def status(self) -> Status:
-        """Returns the job's status. Raises `JobNotFound`."""
-        return read_status(self._found(block(self._look(is_blocking=True))))
+    def status(self, *, arguments: bool = False) -> Status:
+        """Returns the job's status, on request with its arguments. Raises `JobNotFound`."""
+        return block(self._status(arguments, is_blocking=True))
 
-    async def astatus(self) -> Status:
+    async def astatus(self, *, arguments: bool = False) -> Status:
         """Like `status`, for asyncio."""
-        return read_status(self._found(await self._look(is_blocking=False)))
+        return await self._status(arguments, is_blocking=False)
+
+    def retry(self) -> bool:
+        """Ends the job's backoff, snooze or delay now. Returns False if it waits for none."""
+        return block(_manage.end_delay(self._function._channel(True), self.id))
+
+    async def aretry(self) -> bool:
+        """Like `retry`, for asyncio."""
+        return await _manage.end_delay(self._function._channel(False), self.id)
+
+    def redrive(self) -> bool:
+        """Begins a failed or expired job again. Returns False for any other."""
+        return block(self._redrive(is_blocking=True))
+
+    async def aredrive(self) -> bool:
+        """Like `redrive`, for asyncio."""
+        return await self._redrive(is_blocking=False)
 
     def cancel(self) -> bool:
         """Cancels the job and its children. Returns False if it has ended otherwise, or is gone."""
@@ -58,16 +70,22 @@ class Run(Generic[R]):
 
     def follow(self) -> Generator[Status, None, None]:
         """Yields the job's status at once and after each change. The last one is its end."""
-        statuses = self._follow(is_blocking=True)
-        try:
-            while status := block(anext(statuses, None)):
-                yield status
-        finally:
-            block(statuses.aclose())
+        return _manage.iterate(self._follow(is_blocking=True))
 
     def afollow(self) -> AsyncGenerator[Status, None]:
         """Like `follow`, for `async for`."""
         return self._follow(is_blocking=False)
+
+    async def _status(self, with_arguments: bool, is_blocking: bool) -> Status:
+        if with_arguments:
+            job = await _manage.read_record(self._function._channel(is_blocking), self.id)
+        else:
+            job = await self._look(is_blocking)
+        return read_status(self._found(job))
+
+    async def _redrive(self, is_blocking: bool) -> bool:
+        channel = self._function._channel(is_blocking)
+        return await _manage.change(channel, "redrive", {"id": self.id}) > 0
 
     async def _wait(self, timeout: Duration | None, is_blocking: bool) -> Fields | None:
         limit = math.inf if timeout is None else seconds(timeout)
@@ -118,7 +136,7 @@ class Run(Generic[R]):
 class EndedRun(Run[R]):
     """A child whose end its join has read."""
 
-    def __init__(self, function: Function[..., R], id: str, end: Fields | None) -> None:
+    def __init__(self, function: Definition[R], id: str, end: Fields | None) -> None:
         super().__init__(function, id)
         self._end = end
 

@@ -10,6 +10,7 @@ from msgspec.json import decode, encode
 from ._batching import Statuses
 from ._channel import Channel
 from ._errors import Error, Rejected
+from ._message import Message
 from ._outcomes import Snooze
 from ._wire import Fields, log
 
@@ -61,9 +62,9 @@ def parts(ends: Statuses) -> Iterator[Statuses]:
         yield part
 
 
-async def keep(channel: Channel, message: Fields) -> None:
+async def keep(channel: Channel, message: Message) -> None:
     """Runs such a job. It raises `Snooze` while the parent may still run, or be redriven."""
-    id = decode(message["body"])["parent"]
+    id = decode(message.body or "")["parent"]
     try:
         parent = await channel.status(id)
         if not parent or parent["state"] in ("succeeded", "cancelled", "finished"):

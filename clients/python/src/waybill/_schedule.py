@@ -112,5 +112,6 @@ class Schedule:
 
     def _job(self, time: str) -> Fields:
         unique = {"uniqueKey": f"cron/{self.name}"} if self.overlap == "skip" else {}
-        own = {"messageId": f"cron/{self.name}/{time}", "properties": {TICK_PROPERTY: time}}
+        properties = self.message.get("properties", {}) | {TICK_PROPERTY: time}
+        own = {"messageId": f"cron/{self.name}/{time}", "properties": properties}
         return self.message | unique | own

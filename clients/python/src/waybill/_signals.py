@@ -1,15 +1,14 @@
-"""SIGTERM and Ctrl-C during `work()`."""
+"""SIGTERM and Ctrl-C during `work()`, and the signal that interrupts a job on the main thread."""
 
+import contextlib
+import faulthandler
 import math
 import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
-
-from ._outcomes import Stopped
-from ._threads import Threads
 
 # A launcher may forward a signal that the whole process group has got already.
 ECHO_S = 0.5
@@ -18,36 +17,28 @@ replaced: dict[int, Any] = {}
 
 
 class Signals:
-    """Handles two signals on the main thread. A third one has its usual effect."""
+    """Passes `limit` signals to `interrupt`, on the main thread. The next has its usual effect."""
 
-    def __init__(self, threads: Threads) -> None:
-        self._threads, self._thread = threads, threading.get_ident()
-        self._count, self._limit = 0, 2
-        self._times: dict[int, float] = {}
-        self._is_ending = False
-
-    def install(self, interrupt: Callable[[], None]) -> None:
+    def __init__(self, interrupt: Callable[[], None], limit: float = 2) -> None:
         self._interrupt = interrupt
+        self._count, self._limit = 0, limit
+        self._times: dict[int, float] = {}
+        self.errand: Callable[[], None] | None = None
+
+    def install(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             replaced[number] = signal.signal(number, self._handle)
-
-    def end_job(self) -> None:
-        """Raises `Stopped` in a job that keeps the main thread after its worker has ended."""
-        self._is_ending = True
-        if self._thread in self._threads.busy and signal.getsignal(signal.SIGTERM) == self._handle:
-            signal.pthread_kill(self._thread, signal.SIGTERM)
 
     def spare_child(self) -> None:
         """Lets a forked child outlast the first Ctrl-C, since its job is to finish."""
         self._limit = 1
-        self._is_ending, self._interrupt = False, lambda: None
+        self.errand, self._interrupt = None, lambda: None
         replaced[signal.SIGINT] = signal.signal(signal.SIGINT, self._handle)
 
     def _handle(self, number: int, _frame: object) -> None:
-        if self._is_ending:
-            self._is_ending = False
-            if self._thread in self._threads.busy:
-                raise Stopped("shutdown")
+        if errand := self.errand:
+            self.errand = None
+            errand()
         elif time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:
             self._times[number] = time.monotonic()
             self._count += 1
@@ -58,6 +49,46 @@ class Signals:
                 self._interrupt()
 
 
+def owner_of(number: int) -> Signals | None:
+    owner = getattr(signal.getsignal(number), "__self__", None)
+    return owner if isinstance(owner, Signals) else None
+
+
+def call_in_handler(thread: int, errand: Callable[[], None]) -> bool:
+    """Runs `errand` on that thread, even in a system call. Returns False if that is impossible."""
+    owner = owner_of(signal.SIGTERM)
+    if not owner or thread != threading.main_thread().ident:
+        return False
+    if not owner.errand:  # Otherwise a signal is on its way, and a second would count as a stop.
+        owner.errand = errand
+        signal.pthread_kill(thread, signal.SIGTERM)
+    return True
+
+
+@contextlib.contextmanager
+def exit_on_request() -> Iterator[None]:
+    """Lets the keeper's SIGXCPU print the stacks and exit, without the help of the interpreter.
+
+    A container's first process gets only the signals for which it has a handler.
+    """
+    try:
+        import ctypes
+    except ImportError:
+        yield
+        return
+    if signal.getsignal(signal.SIGXCPU) != signal.SIG_DFL:
+        yield
+        return
+    libc = ctypes.CDLL(None)
+    libc.signal(signal.SIGXCPU.value, libc._exit)
+    faulthandler.register(signal.SIGXCPU, file=2, chain=True)
+    try:
+        yield
+    finally:
+        faulthandler.unregister(signal.SIGXCPU)
+        signal.signal(signal.SIGXCPU, signal.SIG_DFL)
+
+
 def restore() -> None:
     while replaced:
         number, handler = replaced.popitem()
@@ -65,10 +96,10 @@ def restore() -> None:
 
 
 def enter_child() -> None:
-    owner = getattr(signal.getsignal(signal.SIGINT), "__self__", None)
+    owner = owner_of(signal.SIGINT)
     # With a handler in Python, a job's child could not be terminated while it runs native code.
     restore()
-    if isinstance(owner, Signals):
+    if owner:
         owner.spare_child()
 
 

@@ -1,7 +1,9 @@
 """The parameters and the result of a job's function."""
 
+import dis
 import functools
 import inspect
+import sys
 import typing
 from collections.abc import Callable
 from types import SimpleNamespace, UnionType
@@ -9,56 +11,157 @@ from typing import Any
 
 import msgspec
 
-from ._codec import Codec, HasModel, dump_plain
-from ._wire import Fields
+from ._changes import dropped_fields, first_change
+from ._codec import Codec, HasModel, Mismatch, dump_plain
+from ._wire import Fields, log
+
+WARNINGS_MAX = 100
 
 split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
-class Signature:
-    """The first parameter is the job. The others are the sender's."""
+class UnknownArgument(TypeError):
+    """A job has an argument that this version of its function lacks."""
 
-    def __init__(self, function: Callable[..., Any], name: str) -> None:
-        whole, self._name = inspect.signature(function), name
-        self._globals = getattr(inspect.unwrap(function), "__globals__", {})
+    def __init__(self, name: str) -> None:
+        super().__init__(f"unknown argument {name!r}")
+        self.name = name
+
+
+class Signature:
+    """The first parameter is the job, of the class `job_type`. The others are the sender's."""
+
+    def __init__(self, function: Callable[..., Any], name: str, job_type: type) -> None:
+        whole, self.name = signature_of(function), name
+        inner = inspect.unwrap(function)
+        self._globals = getattr(inner, "__globals__", {})
+        self._code = getattr(inner, "__code__", None)
         parameters = list(whole.parameters.values())
-        if not (parameters and self._takes_job(parameters[0])):
+        if not (parameters and self._takes_job(parameters[0], job_type)):
             raise TypeError(f"{name} needs a first parameter `job: waybill.Job`")
         self._first = parameters[0].name
-        self._parameters = {it.name: it for it in parameters[1:]}
         self._signature = whole.replace(parameters=parameters[1:])
+        self._parameters: dict[str, inspect.Parameter] = {}
+        self._rest: inspect.Parameter | None = None
         self._positional, self._required = [], set()
-        for it in parameters[1:]:
-            if it.kind is it.POSITIONAL_OR_KEYWORD:
-                self._positional.append(it.name)
-            elif it.kind is not it.KEYWORD_ONLY:
-                raise TypeError(f"arguments travel by name, so `{it}` must be a named parameter")
-            if it.default is it.empty:
-                self._required.add(it.name)
+        for parameter in parameters[1:]:
+            if parameter.kind is parameter.VAR_KEYWORD:
+                self._rest = parameter
+                continue
+            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+                self._positional.append(parameter.name)
+            elif parameter.kind is not parameter.KEYWORD_ONLY:
+                raise TypeError(
+                    f"arguments travel by name, so `{parameter}` must be a named parameter"
+                )
+            self._parameters[parameter.name] = parameter
+            if parameter.default is parameter.empty:
+                self._required.add(parameter.name)
+        # It is filled late, since an annotation may name a class that is defined further down.
+        self._codecs: dict[str, Codec] = {}
+        self._unusable: set[str] = set()
+        self._warnings: set[str] = set()
+
+    def check(self) -> None:
+        """Raises `TypeError` for an annotation by which no value can be restored."""
+        for name in self._signature.parameters:
+            self._codec(name)
+        _ = self.result
+
+    @functools.cached_property
+    def result(self) -> Codec:
+        return self._create_codec("result", self._signature.return_annotation)
 
     def dump_arguments(self, args: tuple[Any, ...], kwargs: Fields) -> str:
         named = self._bind(args, kwargs)
         try:
-            return dump_plain(named)
+            body = dump_plain(named)
         except HasModel:
-            pass
-        texts = {
-            name: self.arguments[name].dump(it, keeps_unset=True) for name, it in named.items()
-        }
-        return msgspec.json.encode({name: msgspec.Raw(it) for name, it in texts.items()}).decode()
+            texts = {name: self._dump_argument(name, value) for name, value in named.items()}
+            return msgspec.json.encode(texts).decode()
+        for name, value in named.items():
+            codec = self._codecs.get(name) or self._senders_codec(name)
+            if codec and type(value) not in codec.safe_types:
+                self._check_argument(codec, value, msgspec.Raw(dump_plain(value)))
+        return body
 
     def load_arguments(self, body: str) -> Fields:
-        texts = self._bind((), split(body))
-        return {name: self.arguments[name].load(text) for name, text in texts.items()}
+        """Raises `UnknownArgument`, or another error for an invalid one."""
+        texts = split(body)
+        if not self._required <= texts.keys() <= self._parameters.keys():
+            for name in texts:
+                if name not in self._parameters and (not self._rest or name == self._first):
+                    raise UnknownArgument(name)
+            self._bind((), texts)
+        arguments = {}
+        for name, text in texts.items():
+            codec = self._codecs.get(name) or self._codec(name)
+            arguments[name] = codec.load(text)
+            if codec.has_fields:
+                for field in dropped_fields(msgspec.json.decode(text), arguments[name]):
+                    self._warn(f"`{name}` of {self.name} drops the unknown field {field[:100]!r}")
+        return arguments
 
-    # Both are lazy, since an annotation may name a class that is defined further down.
-    @functools.cached_property
-    def arguments(self) -> dict[str, Codec]:
-        return {name: self._codec(name, it.annotation) for name, it in self._parameters.items()}
+    def dump_result(self, value: object) -> str:
+        """A result of another type is stored all the same, since its job has done its work."""
+        codec = self.result
+        text = "null" if value is None else codec.dump(value)
+        if type(value) not in codec.safe_types and codec.annotation is not type(None):
+            try:
+                self._check_arrival(codec, value, text.encode())
+            except Mismatch:
+                kind = type(value).__name__
+                self._warn(f"{self.name} returns a {kind} that its annotation cannot read")
+        return text
+
+    def _dump_argument(self, name: str, value: object) -> msgspec.Raw:
+        codec = self._codec(name)
+        text = msgspec.Raw(codec.dump(value, keeps_unset=True))
+        if type(value) not in codec.safe_types:
+            self._check_argument(codec, value, text)
+        return text
+
+    def _check_argument(self, codec: Codec, value: object, text: msgspec.Raw) -> None:
+        try:
+            self._check_arrival(codec, value, text)
+        except Mismatch as error:
+            if not self._is_stub:
+                raise ValueError(f"invalid arguments for {self.name}: {error}") from None
+            # The worker is in another language, and may well accept the value.
+            self._warn(f"`{codec.name}` of {self.name} gets a value against its annotation")
+
+    def _check_arrival(self, codec: Codec, value: object, text: bytes | msgspec.Raw) -> None:
+        """Raises `Mismatch`, or warns of a conversion."""
+        if codec.uses_pydantic:
+            return  # Its validators may need the worker's files, and `dump` checks its models.
+        try:
+            change = first_change(value, codec.load(text))
+        except Mismatch:
+            raise
+        except Exception:
+            return  # The application's own code has objected, and may judge otherwise in a worker.
+        if change and codec.has_loose_union and change.is_grave():
+            raise Mismatch(f"{codec.name}: {change}, since JSON cannot tell them apart")
+        if change:
+            self._warn(f"in `{codec.name}` of {self.name}, {change}; annotate its exact type")
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
+            self._warnings.add(text)
+            log.warning("%s", text)
 
     @functools.cached_property
-    def result(self) -> Codec:
-        return self._codec("result", self._signature.return_annotation)
+    def _is_stub(self) -> bool:
+        """Whether the body is `...`, `pass` or a docstring."""
+        if not self._code:
+            return False
+        steps = dis.get_instructions(self._code)
+        idle = ("RE", "NOP", "GEN_START", "POP_TOP", "LOAD_CONST", "CALL_INTRINSIC_1", "COPY_FREE")
+        return all(
+            step.opname.startswith(idle)
+            and not ("CONST" in step.opname and step.argval is not None)
+            for step in steps
+        )
 
     def _bind(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
         named = dict(zip(self._positional, args, strict=False), **kwargs)
@@ -66,16 +169,16 @@ class Signature:
         if not (has_all and self._required <= named.keys() <= self._parameters.keys()):
             try:
                 self._signature.bind(*args, **kwargs)  # It is slow, but has Python's usual errors.
+                if self._first in kwargs:
+                    raise TypeError(f"multiple values for argument {self._first!r}")
             except TypeError as error:
                 raise TypeError(
-                    f"{error}; {self._name} takes ({', '.join(self._parameters)}), "
+                    f"{error}; {self.name} takes ({', '.join(self._parameters)}), "
                     f"since its first parameter, {self._first}, is the Job"
                 ) from None
         return named
 
-    def _takes_job(self, first: inspect.Parameter) -> bool:
-        from ._job import Job  # which imports this module
-
+    def _takes_job(self, first: inspect.Parameter, job_type: type) -> bool:
         if first.kind > first.POSITIONAL_OR_KEYWORD:
             return False
         try:
@@ -83,21 +186,54 @@ class Signature:
             origin = typing.get_origin(kind)
             if origin is typing.Annotated or kind is Any:
                 return True
-            return issubclass(Job, kind if origin in (None, UnionType, typing.Union) else origin)
+            return issubclass(
+                job_type, kind if origin in (None, UnionType, typing.Union) else origin
+            )
         except (NameError, TypeError):
             return True  # Only a type checker can judge it.
 
-    def _codec(self, name: str, annotation: Any) -> Codec:
+    def _senders_codec(self, name: str) -> Codec | None:
+        """A sender may lack the classes that an annotation names, and then checks nothing."""
+        if name in self._unusable:
+            return None
+        try:
+            return self._codec(name)
+        except TypeError:
+            if name in self._parameters:
+                self._unusable.add(name)
+            return None
+
+    def _codec(self, name: str) -> Codec:
+        """Returns the codec of an argument, which may be one of `**kwargs`."""
+        parameter = self._parameters.get(name) or self._rest
+        assert parameter
+        if not (codec := self._codecs.get(parameter.name)):
+            codec = self._create_codec(parameter.name, parameter.annotation)
+            self._codecs[parameter.name] = codec
+        return codec
+
+    def _create_codec(self, name: str, annotation: Any) -> Codec:
         try:
             return Codec(name, self._resolve(annotation))
         except Exception as error:
             raise TypeError(
-                f"cannot restore `{name}` of {self._name} by its annotation: {error}; "
+                f"cannot restore `{name}` of {self.name} by its annotation: {error}; "
                 "use a simpler type that exists at run time, or Any"
             ) from error
 
     def _resolve(self, annotation: Any) -> Any:
         if annotation is inspect.Signature.empty:
             return Any
-        holder = SimpleNamespace(__annotations__={"it": annotation})
-        return typing.get_type_hints(holder, self._globals, include_extras=True)["it"]
+        holder = SimpleNamespace(__annotations__={"value": annotation})
+        kind = typing.get_type_hints(holder, self._globals, include_extras=True)["value"]
+        is_unpacked = getattr(typing.get_origin(kind), "_name", None) == "Unpack"
+        return Any if is_unpacked else kind
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        # An annotation may name a class that is defined further down.
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)

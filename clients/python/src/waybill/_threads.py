@@ -57,32 +57,37 @@ class Threads:
     async def run(self, function: Callable[[], Any]) -> tuple[Any, BaseException | None]:
         """Returns the result and the error, since no future can carry a `StopIteration`."""
         loop, context = asyncio.get_running_loop(), contextvars.copy_context()
-        future: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
+        future: asyncio.Future[None] = loop.create_future()
+        # A traceback leads back to the future, so an error in it would keep the job's memory.
+        ends: list[tuple[Any, BaseException | None]] = []
 
-        def finish(result: object, error: BaseException | None) -> None:
+        def finish() -> None:
             self._idle += 1
             if not future.done():
-                future.set_result((result, error))
+                future.set_result(None)
 
         def call() -> None:
             try:
-                notify(loop, finish, context.run(self._call, function), None)
+                ends.append((context.run(self._call, function), None))
             except BaseException as error:
                 is_main = threading.current_thread() is threading.main_thread()
                 if is_main and isinstance(error, KeyboardInterrupt):
                     raise
-                notify(loop, finish, None, error)
+                ends.append((None, error))
+            notify(loop, finish)
 
         if self._idle:
             self._idle -= 1
         else:
             threading.Thread(target=self.serve, name="waybill-job", daemon=True).start()
         self._calls.put(call)
-        return await future
+        await future
+        return ends.pop()
 
     def serve(self) -> None:
         while call := self._calls.get():
             call()
+            del call  # It has the arguments of its job.
         self.close()  # for the next thread
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ import sys
 from contextvars import ContextVar
 from typing import Any
 
+from ._message import Message
 from ._wire import Fields, present
 
 of_job: ContextVar[Fields | None] = ContextVar("waybill trace", default=None)
@@ -27,10 +28,10 @@ def current() -> Fields:
     return properties or of_job.get() or {}
 
 
-def span(message: Fields) -> contextlib.AbstractContextManager[object]:
+def span(message: Message) -> contextlib.AbstractContextManager[object]:
     """Continues the trace of a message in the current task."""
-    properties = message["properties"]
-    parent = properties.get("traceparent") or message.get("traceparent")
+    properties = message.properties
+    parent = properties.get("traceparent") or message.traceparent
     context = present(traceparent=parent, tracestate=properties.get("tracestate")) if parent else {}
     of_job.set(context)
     if "opentelemetry.trace" not in sys.modules:
@@ -39,9 +40,9 @@ def span(message: Fields) -> contextlib.AbstractContextManager[object]:
 
     attributes = {
         "messaging.system": "waybill",
-        "messaging.destination.name": message["topic"],
-        "messaging.message.id": message["messageId"],
+        "messaging.destination.name": message.topic,
+        "messaging.message.id": message.message_id,
     }
     return trace.get_tracer("waybill").start_as_current_span(
-        message["tag"], propagator().extract(context), trace.SpanKind.CONSUMER, attributes
+        message.tag, propagator().extract(context), trace.SpanKind.CONSUMER, attributes
     )

@@ -2,9 +2,11 @@
 
 import logging
 import re
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from typing import Any, Literal
+
+import msgspec
 
 Fields = dict[str, Any]
 Duration = float | timedelta
@@ -25,6 +27,12 @@ class Status:
     progress_text: str | None
     worker: str | None
     error: str | None
+    # These describe the job rather than its state, so two statuses are equal without them.
+    function: str | None = field(default=None, compare=False)
+    arguments: dict[str, Any] | None = field(default=None, compare=False)
+    sent_at: datetime | None = field(default=None, compare=False)
+    started_at: datetime | None = field(default=None, compare=False)
+    ended_at: datetime | None = field(default=None, compare=False)
 
 
 def read_status(job: Fields) -> Status:
@@ -37,7 +45,23 @@ def read_status(job: Fields) -> Status:
         progress_text=progress.get("text"),
         worker=job.get("worker"),
         error=job.get("error"),
+        function=job.get("tag"),
+        arguments=read_arguments(job["message"]) if "message" in job else None,
+        sent_at=read_millis(job.get("storedAt")),
+        started_at=read_millis(job.get("startedAt")),
+        ended_at=read_millis(job.get("endedAt")),
     )
+
+
+def read_arguments(message: Fields) -> Fields | None:
+    try:
+        return msgspec.json.decode(message.get("body", ""), type=Fields)
+    except (msgspec.DecodeError, RecursionError):
+        return None  # No library has sent this job.
+
+
+def read_millis(ms: int | None) -> datetime | None:
+    return datetime.fromtimestamp(ms / 1000, timezone.utc) if ms else None
 
 
 def has_ended(job: Fields | None) -> bool:
@@ -50,7 +74,7 @@ def obstacle(job: Fields) -> str:
     if job.get("reason", {}).get("reason") == "no_consumer":
         return f"no worker is connected to queue {job['topic']}; start one, or check that name"
     if job["state"] == "retrying" and '"unknownSince"' in job.get("checkpoint", ""):
-        return "no worker has had its function; deploy one, or check the function's name"
+        return "no worker has had its function with all its parameters; deploy one, or check them"
     if job["state"] == "retrying" and job.get("error") and not job.get("snoozed"):
         return f"its last attempt has failed with {job['error'].splitlines()[0]}"
     return ""

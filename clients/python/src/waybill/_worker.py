@@ -1,57 +1,62 @@
-"""Receives as many jobs as can begin, and stops cleanly. All of it runs on one event loop."""
+"""Runs the jobs of its queues, and stops cleanly. All of it runs on one event loop."""
 
 import asyncio
 import functools
 import logging
 import math
-import threading
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from typing import Any, Protocol
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from typing import Any, cast
 
-from msgspec.json import encode
-
-from . import _signals
-from ._attempt import Attempt, Outcome, Registry
-from ._channel import POLL_S, Channel
+from ._attempt import Attempt, Outcome
+from ._board import TOLD, Board
 from ._delivery import Delivery
-from ._errors import Rejected
+from ._errors import Error, Rejected
+from ._feed import RECEIVE_JOBS, Feed
 from ._job import StopReason
+from ._keeper_wire import Event
+from ._message import Message
 from ._outcomes import Snooze, nack_for
-from ._session import Session
-from ._threads import Threads, has_green_threads, notify
-from ._wire import Fields, log
+from ._session import Keeper
+from ._wire import log
 
-# The most that the server puts into one response.
-RECEIVE_JOBS = 32
 RECEIVERS_MAX = 8
 STOP_GRACE_S, BEFORE_END_S = 10, 15
 EARLY_STOPS_MAX = 1000
 SLOW_OUTCOME_S, SLOW_OUTCOMES_MAX = 1, 1000
 
+# The names of a session and of a delivery. Two servers may give their deliveries the same name.
+Key = tuple[str, str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Limits:
+    """When a worker ends. Times are seconds."""
+
+    drain_timeout: float | None = None
+    max_jobs: int | None = None
+    max_idle: float | None = None
+    # Whether the process is the worker's, which may then exit if a job blocks it.
+    owns_process: bool = False
+
+
+class Stuck(Error):
+    """The worker has no slot left in which a job could run."""
+
 
 class Worker:
-    """Works, then drains, then stops its jobs, and then closes its session."""
+    """Works, then drains, then stops its jobs, and then closes its sessions."""
 
-    def __init__(
-        self,
-        channel: Channel,
-        registry: Registry,
-        threads: Threads,
-        concurrency: int = 1,
-        drain_timeout: float | None = None,
-    ) -> None:
-        if not 1 <= concurrency <= 65535:
-            raise ValueError(f"concurrency must be from 1 to 65535, not {concurrency}")
+    def __init__(self, feeds: list[Feed], limits: Limits) -> None:
         self.loop = asyncio.get_running_loop()
-        self._channel, self._registry, self._threads = channel, registry, threads
-        self._check_functions()
-        self._concurrency, self._drain_timeout = concurrency, drain_timeout
-        self._session = Session(channel, concurrency)
-        self._free, self._has_room = concurrency, asyncio.Event()
-        self._unanswered = 0
-        self._attempts: dict[str, Attempt] = {}
-        self._early_stops: dict[str, StopReason] = {}
+        self._feeds = {feed.session.name: feed for feed in feeds}
+        self._limits = limits
+        self._concurrency = sum(slots.size for slots in {feed.slots for feed in feeds})
+        self._board: Board | None = None
+        self._unanswered = self._begun = 0
+        self._busy_at = 0.0
+        self._attempts: dict[Key, Attempt] = {}
+        self._early_stops: dict[Key, StopReason] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_draining = self._was_interrupted = False
         self._has_ended = asyncio.Event()
@@ -81,14 +86,6 @@ class Worker:
     def abort(self) -> None:
         self._has_ended.set()
 
-    def _check_functions(self) -> None:
-        if not (functions := self._registry.functions):
-            name = self._channel.queue.name
-            raise ValueError(f"queue {name} has no functions; import them first")
-        for function in functions.values():
-            # A bad annotation must not fail a whole backlog.
-            _ = function._signature.arguments, function._signature.result
-
     def _create_attempt(self, delivery: Delivery) -> Attempt:
         return Attempt(delivery)
 
@@ -97,7 +94,7 @@ class Worker:
             self._spawn(self._start())
             await self._has_ended.wait()
         finally:
-            self._is_draining = True
+            self._close_feeds()
             for attempt in self._attempts.values():
                 attempt.stop("shutdown")
                 attempt.delivery.end()
@@ -105,62 +102,109 @@ class Worker:
                 task.cancel()
             if self._tasks:
                 await asyncio.wait(self._tasks, timeout=1)
-            self._threads.close()
-            await self._session.close()
+            await self._unload()
+            await asyncio.gather(*(feed.session.close() for feed in self._feeds.values()))
+            if self._board:
+                self._board.close()
+
+    async def _load(self) -> None:
+        """Makes ready what runs the functions."""
+        for feed in self._feeds.values():
+            await feed.registry.start(feed.threads)
+
+    async def _unload(self) -> None:
+        for feed in self._feeds.values():
+            feed.threads.close()
 
     async def _open(self, patience: float) -> None:
-        await self._channel.repeat(self._channel.declare, patience)
-        self._spawn(self._session.hold(self._on_event))
-        await self._session.ready.wait()
+        feeds = self._feeds.values()
+        for feed in feeds:
+            await feed.channel.repeat(feed.channel.declare, patience)
+        blocked_s = 2 * STOP_GRACE_S if self._limits.owns_process else None
+        keeper = Keeper([feed.session for feed in feeds], self._board, blocked_s)
+        self._spawn(keeper.hold(self._on_event))
+        for feed in feeds:
+            await feed.session.ready.wait()
 
     async def _start(self) -> None:
+        try:
+            self._board = Board.create(self._concurrency)
+        except OSError as error:
+            log.warning("a blocked job cannot report progress, without shared memory: %s", error)
+        await self._load()
         await self._open(math.inf)
         # Python shows only warnings until an application configures its logging.
         level = logging.INFO if log.hasHandlers() else logging.WARNING
-        log.log(level, "worker %s works on queue %s", self._session.name, self._channel.queue.name)
-        for schedule in self._registry.schedules.values():
-            self._spawn(schedule.keep_planned(self._channel))
-        for _ in range(min(math.ceil(self._concurrency / RECEIVE_JOBS), RECEIVERS_MAX)):
-            self._spawn(self._receive())
+        for feed in self._feeds.values():
+            log.log(
+                level, "worker %s works on queue %s", feed.session.name, feed.channel.queue.name
+            )
+            for schedule in feed.registry.schedules.values():
+                self._spawn(schedule.keep_planned(feed.channel))
+            self._start_receiving(feed)
+        if self._limits.max_idle is not None:
+            self._spawn(self._drain_when_idle(self._limits.max_idle))
 
-    async def _receive(self) -> None:
-        while not self._is_draining:
-            if not (count := min(self._free, RECEIVE_JOBS)):
-                self._has_room.clear()
-                await self._has_room.wait()
-                continue
-            self._free -= count
-            # A drain lets this poll end: the jobs of an aborted one would stay with the session.
-            messages = await self._channel.receive(self._session.name, count, POLL_S)
-            self._release(count - len(messages))
-            for message in messages:
-                self._spawn(self._work_on(self._admit(message)))
+    def _start_receiving(self, feed: Feed) -> None:
+        begin = functools.partial(self._begin, feed)
+        if feed.slots.size == self._concurrency and len(self._feeds) > 1:
+            self._spawn(feed.receive_in_turns(begin, functools.partial(self._give_back, feed)))
+        else:
+            for _ in range(min(math.ceil(feed.slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
+                self._spawn(feed.receive_alone(begin))
 
-    def _admit(self, message: Fields) -> Attempt:
-        attempt = self._create_attempt(Delivery(self._channel, message))
-        self._attempts[message["delivery"]] = attempt
-        attempt.job.stopping = self._early_stops.pop(message["delivery"], None)
+    async def _drain_when_idle(self, max_idle: float) -> None:
+        self._busy_at = self.loop.time()
+        while (rest := max_idle if self._attempts else self._idle_rest(max_idle)) > 0:
+            await asyncio.sleep(rest)
+        log.info("the worker ends after %g s without a job", max_idle)
+        self._drain()
+
+    def _idle_rest(self, max_idle: float) -> float:
+        return self._busy_at + max_idle - self.loop.time()
+
+    def _begin(self, feed: Feed, message: Message) -> None:
+        self._begun += 1
+        self._spawn(self._work_on(feed, self._admit(feed, message)))
+
+    def _give_back(self, feed: Feed, message: Message) -> None:
+        self._spawn(Attempt(Delivery(feed.channel, message)).report("nack", nack_for(Snooze(0))))
+
+    def _admit(self, feed: Feed, message: Message) -> Attempt:
+        attempt = self._create_attempt(Delivery(feed.channel, message))
+        if self._board:
+            attempt.delivery.cell = self._board.occupy(feed.session.name, message.delivery)
+        key = feed.session.name, message.delivery
+        self._attempts[key] = attempt
+        attempt.job._stopping = self._early_stops.pop(key, None)
         return attempt
 
-    async def _work_on(self, attempt: Attempt) -> None:
+    async def _work_on(self, feed: Feed, attempt: Attempt) -> None:
         try:
             if self._is_draining:
+                attempt.delivery.end()
                 await attempt.report("nack", nack_for(Snooze(0)))
-            elif outcome := await attempt.run(self._registry, self._threads):
-                await self._report(attempt, outcome)
+            elif outcome := await attempt.run(feed.registry, feed.threads):
+                await self._report(feed, attempt, outcome)
         finally:
-            if self._attempts.get(name := attempt.delivery.message["delivery"]) is attempt:
-                del self._attempts[name]
+            key = feed.session.name, attempt.delivery.message.delivery
+            if self._attempts.get(key) is attempt:
+                del self._attempts[key]
+            if not self._attempts:
+                self._busy_at = self.loop.time()
+                if self._begun == self._limits.max_jobs:
+                    self._drain()
             self._end_if_drained()
 
-    async def _report(self, attempt: Attempt, outcome: Outcome) -> None:
+    async def _report(self, feed: Feed, attempt: Attempt, outcome: Outcome) -> None:
         """Sends an outcome at once, and frees the job's slot at the latest with the response."""
-        slots, timer = 1, None
+        has_slot, timer = True, None
 
         def release() -> None:
-            nonlocal slots
-            self._release(slots)
-            slots = 0
+            nonlocal has_slot
+            if has_slot:
+                has_slot = False
+                self._free_slot(feed)
 
         if outcome[0] == "ack" and self._unanswered < self._concurrency:
             # The next receive need not wait for the disk. The ack is still written first.
@@ -178,51 +222,94 @@ class Worker:
             if timer:
                 timer.cancel()
 
-    def _release(self, count: int) -> None:
-        if count:
-            self._free += count
-            self._has_room.set()
+    def _free_slot(self, feed: Feed) -> None:
+        feed.slots.release()
 
-    def _on_event(self, event: str, data: Fields) -> None:
-        if event == "stop" and (attempt := self._attempts.get(data["delivery"])):
-            attempt.stop(data["reason"])
-            self.loop.call_later(STOP_GRACE_S, self._check_stopped, attempt)
-        elif event == "stop":
+    def _on_event(self, event: Event) -> None:
+        if event.kind == "stop":
+            self._on_stop(event)
+        elif event.kind == "drain":
+            self._on_pod_deleted()
+        elif event.kind == "ending":
+            self.loop.call_later(event.in_ms / 1000 - BEFORE_END_S, self._stop_jobs)
+        elif event.kind == "rejected":
+            self._fail(Rejected(event.message, event.code))
+
+    def _on_stop(self, event: Event) -> None:
+        key, reason = (event.session, event.delivery), cast(StopReason, event.reason)
+        if attempt := self._attempts.get(key):
+            if cell := attempt.delivery.cell:
+                cell.mark(TOLD)
+            attempt.stop(reason)
+            self.loop.call_later(STOP_GRACE_S, self._check_stopped, event.session, attempt)
+        else:
             # After a job has blocked the interpreter, a stop can overtake its delivery.
-            self._early_stops[data["delivery"]] = data["reason"]
+            self._early_stops[key] = reason
             if len(self._early_stops) > EARLY_STOPS_MAX:
                 del self._early_stops[next(iter(self._early_stops))]
-        elif event == "drain":
-            self._on_pod_deleted()
-        elif event == "ending":
-            self.loop.call_later(data["inMs"] / 1000 - BEFORE_END_S, self._stop_jobs)
-        elif event == "rejected":
-            self._fail(Rejected(data["message"], data["code"]))
 
     def _on_pod_deleted(self) -> None:
         """The worker may have had its SIGTERM too, so this is no interrupt."""
         self._drain()
 
     def _drain(self) -> None:
-        if not self._is_draining and self._drain_timeout is not None:
-            self.loop.call_later(self._drain_timeout, self._stop_jobs)
-        self._is_draining = True
+        if not self._is_draining and self._limits.drain_timeout is not None:
+            self.loop.call_later(self._limits.drain_timeout, self._stop_jobs)
+        self._close_feeds()
         self._end_if_drained()
 
+    def _close_feeds(self) -> None:
+        self._is_draining = True
+        for feed in self._feeds.values():
+            feed.is_open = False
+
     def _end_if_drained(self) -> None:
-        if self._is_draining and all(it.is_hung for it in self._attempts.values()):
+        if self._is_draining and all(attempt.is_hung for attempt in self._attempts.values()):
             self._has_ended.set()
 
-    def _check_stopped(self, attempt: Attempt) -> None:
+    def _check_stopped(self, session: str, attempt: Attempt) -> None:
         if not (attempt.delivery.is_over or attempt.is_hung):
             attempt.is_hung = True
-            log.warning(
-                "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
-                "let it read job.stopping, or restart this worker",
-                attempt,
-                attempt.job.stopping,
-            )
+            self._on_hung(self._feeds[session], attempt)
             self._end_if_drained()
+
+    def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
+        job, job_timeout_s = attempt.job, feed.session.job_timeout_s()
+        # A job that has seen its stop is cleaning up, and the success of a lost one may count.
+        patience_s = job_timeout_s if job._knows_of_stop or job._stopping == "lost" else 0
+        log.warning(
+            "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
+            "it is interrupted %s",
+            attempt,
+            job._stopping,
+            f"in {patience_s:g} s" if patience_s else "now",
+        )
+        # A cancelled job may be in one long native call, for which it has a right to its time.
+        stuck_s = STOP_GRACE_S + (patience_s if job._stopping == "timeout" else job_timeout_s)
+        self.loop.call_later(patience_s, attempt.interrupt)
+        self.loop.call_later(stuck_s, self._check_interrupted, feed, attempt)
+
+    def _check_interrupted(self, feed: Feed, attempt: Attempt) -> None:
+        if attempt.delivery.is_over:
+            return
+        attempt.is_stuck = True
+        stuck = sum(
+            other.is_stuck and self._feeds[session].slots is feed.slots
+            for (session, _), other in self._attempts.items()
+        )
+        log.error(
+            "%s is stuck where Python cannot interrupt it, so the worker has lost %d of %d slots; "
+            "with processes=, a worker can end any job",
+            attempt,
+            stuck,
+            feed.slots.size,
+        )
+        if self._is_draining:
+            return
+        if stuck == feed.slots.size or (
+            self._begun == self._limits.max_jobs and stuck == len(self._attempts)
+        ):
+            self._fail(Stuck(f"all jobs of the worker are stuck, such as {attempt}; restart it"))
 
     def _stop_jobs(self) -> None:
         self._drain()
@@ -245,84 +332,3 @@ class Worker:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()):
             self._fail(error)
-
-
-class Drainer(Worker):
-    """Runs one job at a time until none is ready, and notes their `ids`.
-
-    It ends the snoozes of `parents`, which outlast it: their children may have another queue.
-    """
-
-    def __init__(
-        self, channel: Channel, code: Registry, threads: Threads, ids: set[str], parents: set[str]
-    ) -> None:
-        super().__init__(channel, code, threads)
-        self._ids, self._parents = ids, parents
-
-    async def _start(self) -> None:
-        channel, parents, has_news = self._channel, self._parents, True
-        await self._open(channel.timeout)
-        while not self._is_draining:
-            if messages := await channel.receive(self._session.name, 1, 0):
-                await self._work_on(attempt := self._admit(messages[0]))
-                self._ids.add(attempt.job.id)
-                if attempt.awaits_children:
-                    parents.add(attempt.job.id)
-                else:
-                    parents.discard(attempt.job.id)
-                    has_news = True
-            elif parents and has_news:
-                has_news, path = False, f"{channel.path}/retry"
-                for id in parents:
-                    await channel.transport.call("POST", path, encode({"id": id}))
-            else:
-                self._drain()
-
-
-class Runnable(Protocol):
-    """One worker, or several."""
-
-    loop: asyncio.AbstractEventLoop
-
-    async def run(self) -> None: ...
-    def interrupt(self) -> None: ...
-    def abort(self) -> None: ...
-
-
-def run_blocking(
-    create: Callable[[Threads], Runnable], uses_caller: bool, has_signals: bool
-) -> None:
-    """Runs a worker's loop on another thread, so that the calling one is free for a job."""
-    threads, started, ended = Threads(uses_caller), Future[Runnable](), Future[None]()
-    signals = _signals.Signals(threads)
-    if has_green_threads():
-        log.warning("under gevent, jobs look asynchronous to Django; run workers without its patch")
-
-    async def work() -> None:
-        started.set_result(worker := create(threads))
-        try:
-            await worker.run()
-        finally:
-            signals.end_job()
-
-    def run_loop() -> None:
-        try:
-            asyncio.run(work())
-            ended.set_result(None)
-        except BaseException as error:
-            (ended if started.done() else started).set_exception(error)
-
-    threading.Thread(target=run_loop, name="waybill-worker", daemon=True).start()
-    worker = started.result()
-    has_signals &= threading.current_thread() is threading.main_thread()
-    try:
-        if has_signals:
-            signals.install(functools.partial(notify, worker.loop, worker.interrupt))
-        if uses_caller:
-            threads.serve()
-        ended.result()
-    finally:
-        if has_signals:
-            _signals.restore()
-        notify(worker.loop, worker.abort)
-        ended.exception()

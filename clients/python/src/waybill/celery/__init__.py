@@ -7,8 +7,8 @@ from celery import Celery, signals
 from celery.utils.text import match_case
 from kombu.transport import TRANSPORT_ALIASES
 
-from .._queue import _concurrency
 from .._wire import log
+from .._work import concurrency_or_variable
 from . import _caller, _groups, _pools, _routes, _successors
 from ._current import current
 from ._server import is_waybill
@@ -50,7 +50,7 @@ def _configure(sender: Celery, **_: object) -> None:
         # Before Celery 5.7, a key with a prefix, as in Django's settings, hides the plain one.
         if sender.conf[key] != value:
             sender.conf[match_case(sender.conf.prefix + key, sender.conf.prefix)] = value
-    if not sender.conf.worker_concurrency and (stated := _concurrency(None, default=0)):
+    if not sender.conf.worker_concurrency and (stated := concurrency_or_variable(None, default=0)):
         sender.conf.worker_concurrency = stated
 
 

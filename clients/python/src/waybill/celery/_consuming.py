@@ -171,7 +171,8 @@ class ConsumingChannel(virtual.Channel):
             raise error
 
         async def add() -> tuple[Lane, Fields]:
-            lane = Lane(self.server.channel(queue, is_blocking=False), self._intake, hand_over)
+            channel = self.server.channel(queue, is_blocking=False)
+            lane = Lane(self.server.client, channel, self._intake, hand_over)
             self._intake.add(lane, lambda error: inbox.post(functools.partial(throw, error)))
             # The wait also keeps Celery from forking while the session's process starts.
             return lane, await lane.started()
@@ -201,7 +202,7 @@ class ConsumingChannel(virtual.Channel):
         if lease.is_settled or lease.is_overflow:
             return None
         try:
-            raw = to_message(lease.delivery.message, queue)
+            raw = to_message(lease.delivery.message.to_fields(), queue)
             raw["properties"]["delivery_tag"] = lease.handle
             if checkpoint := raw["properties"].pop(CHECKPOINT, None):
                 lease.inherit(checkpoint)

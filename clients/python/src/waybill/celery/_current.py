@@ -3,6 +3,7 @@
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import os
 
+import msgspec
 from celery._state import get_current_worker_task
 
 from .. import _depth
@@ -10,6 +11,7 @@ from .._attempt import Attempt
 from .._codec import Checkpoint
 from .._delivery import Delivery
 from .._job import Job
+from .._message import Message
 from .._wire import Fields
 from . import _loop
 from ._intake import leases
@@ -37,7 +39,7 @@ def current() -> Job:
 
             async def adopt() -> Job:
                 channel = server.channel(message["topic"], is_blocking=False)
-                return Attempt(Delivery(channel, message)).job
+                return Attempt(Delivery(channel, msgspec.convert(message, Message))).job
 
             job = _loop.run(adopt())
         task.request._waybill_job = job

@@ -80,7 +80,8 @@ class Ends:
                 if error:
                     log.error("cannot record the end of job %s, retrying", id, exc_info=error)
                 kind: Any = "nack" if error else "ack"
-                await topic.repeat(functools.partial(topic.report, kind, end, {}))
+                handle, delivery = end["receiptHandle"], end.get("delivery", "")
+                await topic.repeat(functools.partial(topic.report, kind, handle, delivery, {}))
         return bool(ends)
 
     def _announce(self, id: str) -> None:

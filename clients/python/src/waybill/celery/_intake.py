@@ -10,15 +10,21 @@ import json
 import os
 from collections.abc import Callable
 
-from .._attempt import Attempt, Outcome, Registry
+from .._attempt import Attempt, Outcome
 from .._channel import POLL_S, Channel
+from .._client import Client
 from .._delivery import Delivery
 from .._errors import Error
+from .._feed import RECEIVE_JOBS, Feed
 from .._job import StopReason
+from .._message import Message
 from .._outcomes import Snooze, nack_for
+from .._registry import Registry
+from .._session import Session, new_name
+from .._slots import Slots
 from .._threads import Threads
-from .._wire import Fields
-from .._worker import RECEIVE_JOBS, Worker
+from .._wire import Fields, log
+from .._worker import Limits, Worker
 from . import _loop, _overflow
 
 ACK: Outcome = ("ack", {})
@@ -36,7 +42,7 @@ class Lease(Attempt):
 
     def __init__(self, delivery: Delivery, hand_over: Callable[["Lease"], None]) -> None:
         super().__init__(delivery)
-        self.handle: str = delivery.message["receiptHandle"]
+        self.handle: str = delivery.message.receipt_handle
         self.is_delivered = self.is_settled = self.is_revoked = False
         self.is_overflow = self._tag == _overflow.TAG
         self.on_stop: Callable[[], None] | None = None
@@ -45,10 +51,10 @@ class Lease(Attempt):
 
     def inherit(self, checkpoint: str) -> None:
         """Begins with the checkpoint of an earlier job, unless this job has saved its own."""
-        if not self._message.get("checkpoint"):
+        if not self._message.checkpoint:
             self.delivery.checkpoint.set(json.loads(checkpoint))
             # A child process of the pool gets only the message.
-            self._message["checkpoint"] = self.delivery.checkpoint.text()
+            self._message.checkpoint = self.delivery.checkpoint.text()
 
     def settle(self, outcome: Outcome) -> None:
         """The first outcome stands."""
@@ -131,9 +137,18 @@ class Lane(Worker):
     """Works on one queue. Without `hand_over`, it receives only in `get`."""
 
     def __init__(
-        self, channel: Channel, intake: Intake, hand_over: Callable[[Lease], None] | None
+        self,
+        client: Client,
+        channel: Channel,
+        intake: Intake,
+        hand_over: Callable[[Lease], None] | None,
     ) -> None:
-        super().__init__(channel, Registry(), Threads(), min(max(intake.limit(), 1), 65535))
+        concurrency = min(max(intake.limit(), 1), 65535)
+        self._channel, self._session = channel, Session(channel, new_name(), concurrency)
+        # The functions are Celery's, and the intake counts the slots, since their number changes.
+        registry = Registry(client, channel.queue)
+        self._feed = Feed(channel, registry, self._session, Slots(concurrency), Threads())
+        super().__init__([self._feed], Limits())
         self.slots = 0
         self._intake, self._hand_over = intake, hand_over
         self._has_started = asyncio.Event()
@@ -151,7 +166,7 @@ class Lane(Worker):
             raise self._error or Error("the session has ended; open another channel")
         for message in await self._channel.receive(self._session.name, 1, 0):
             self.slots += 1
-            return self._begin(message)
+            return self._lease(message)
         return None
 
     def leave(self, keeps_delivered: bool = True) -> None:
@@ -160,8 +175,17 @@ class Lane(Worker):
                 lease.settle(RELEASE)
         self._drain()
 
-    def _check_functions(self) -> None:
-        """The functions are Celery's."""
+    def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
+        """Only Celery's pool can end a task."""
+        log.warning(
+            "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
+            "let it read job.stopping, or restart this worker",
+            attempt,
+            attempt.job.stopping,
+        )
+
+    def _free_slot(self, feed: Feed) -> None:
+        self._release(1)
 
     def _on_pod_deleted(self) -> None:
         self._intake.on_pod_deleted()
@@ -188,7 +212,7 @@ class Lane(Worker):
         messages = await self._channel.receive(self._session.name, count, 0)
         self._release(count - len(messages))
         for message in messages:
-            self._begin(message)
+            self._lease(message)
         return bool(messages)
 
     async def _poll(self, count: int, wait_s: float) -> None:
@@ -199,9 +223,9 @@ class Lane(Worker):
             if self._intake.free() > 0:
                 self.slots += 1
             elif self._is_draining or not await self._take_slot(deadline - self.loop.time()):
-                self._spawn(Attempt(Delivery(self._channel, message)).report(*RELEASE))
+                self._give_back(self._feed, message)
                 continue
-            self._begin(message)
+            self._lease(message)
 
     async def _take_slot(self, timeout: float) -> bool:
         async def take() -> None:
@@ -211,15 +235,15 @@ class Lane(Worker):
         await asyncio.wait([taking := asyncio.create_task(take())], timeout=timeout)
         return not taking.cancel()
 
-    def _begin(self, message: Fields) -> Lease:
-        lease = self._admit(message)
+    def _lease(self, message: Message) -> Lease:
+        lease = self._admit(self._feed, message)
         assert isinstance(lease, Lease)
 
         async def work() -> None:
             if self._is_draining:
                 self._release(1)  # `_work_on` gives the job back, and other lanes need the slot.
             try:
-                await self._work_on(lease)
+                await self._work_on(self._feed, lease)
             finally:
                 lease.reported.set_result(None)
 

@@ -56,7 +56,7 @@ def unpack(body: str) -> list[Fields]:
 async def forward(delivery: Delivery) -> Outcome:
     """Runs such a job."""
     try:
-        jobs = unpack(delivery.message["body"])
+        jobs = unpack(delivery.message.body or "")
         sent, snooze_s = delivery.checkpoint.load() or (0, 1)
         while batch := jobs[sent : sent + BATCH_JOBS]:
             await send(delivery.channel, batch)

@@ -46,7 +46,7 @@ class Request(request.Request):
     def __init__(self, message: Any, *args: Any, **options: Any) -> None:
         self._lease: Lease | None = getattr(message, "lease", None)
         if self._lease:
-            message.properties[DELIVERY] = self._lease.delivery.message | {"body": ""}
+            message.properties[DELIVERY] = self._lease.delivery.message.to_fields() | {"body": ""}
             # Celery would leave these to its loop, which stands still during a shutdown.
             options |= {"on_ack": message.ack_log_error, "on_reject": message.reject_log_error}
         try:

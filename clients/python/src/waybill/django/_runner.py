@@ -16,7 +16,7 @@ from django.utils.json import normalize_json
 from .._codec import dumps
 from .._errors import Unavailable
 from .._job import Job
-from .._outcomes import Fail, RetryAfter, Snooze, Stopped
+from .._outcomes import Fail, RetryAfter, Snooze, Stopped, meaning_of
 from .._transport import block
 from .._wire import Fields
 from ._backend import Backend
@@ -76,9 +76,10 @@ class Runner:
         with fresh_connections():
             try:
                 value = self._call(result)
-            except (Snooze, Stopped, KeyboardInterrupt):
-                raise
-            except BaseException as error:
+            except BaseException as raised:
+                error = meaning_of(raised)
+                if isinstance(error, Snooze | Stopped | KeyboardInterrupt):
+                    raise
                 if not isinstance(error, RetryAfter):
                     retries = min(retries, self._backend._retries)
                 if job.attempt <= retries and not isinstance(error, Fail):

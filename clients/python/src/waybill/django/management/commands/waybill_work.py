@@ -1,7 +1,5 @@
 """The worker for Django's tasks."""
 
-import asyncio
-import functools
 import logging
 import os
 from typing import Any
@@ -10,10 +8,7 @@ from django.conf import settings
 from django.core.management import BaseCommand, CommandError, CommandParser
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
-from waybill import Error, Queue
-from waybill._queue import _concurrency
-from waybill._threads import Threads
-from waybill._worker import Worker, run_blocking
+from waybill import Error, Queue, _work
 from waybill.django import Backend, _tasks
 from waybill.django._runner import Runner
 
@@ -39,9 +34,12 @@ class Command(BaseCommand):
                     pass
             else:
                 log_tasks(options["verbosity"])
-                concurrency = _concurrency(options["concurrency"])
-                create = functools.partial(Workers, queues, concurrency, options["drain_timeout"])
-                run_blocking(create, uses_caller=concurrency == 1, has_signals=True)
+                worker_options = _work.Options(
+                    concurrency=options["concurrency"],
+                    drain_timeout=options["drain_timeout"],
+                    shares_concurrency=False,
+                )
+                _work.work([queue._registry for queue in queues], worker_options)
         except (Error, ValueError) as error:
             raise CommandError(error) from error
 
@@ -69,36 +67,3 @@ def declare(alias: str, names: list[str]) -> list[Queue]:
         for tag, task in tasks.items():
             queue.job(name=tag)(Runner(backend, name, task).run)
     return list(queues.values())
-
-
-class Workers:
-    """A worker for each queue. If one of them ends, the others finish their tasks and end too."""
-
-    def __init__(
-        self, queues: list[Queue], concurrency: int, drain_timeout: float | None, first: Threads
-    ) -> None:
-        self.loop = asyncio.get_running_loop()
-        self._workers = [
-            queue._worker(concurrency, drain_timeout, Threads() if index else first)
-            for index, queue in enumerate(queues)
-        ]
-
-    async def run(self) -> None:
-        for error in await asyncio.gather(*map(self._run, self._workers), return_exceptions=True):
-            if error:
-                raise error
-
-    def interrupt(self) -> None:
-        for worker in self._workers:
-            worker.interrupt()
-
-    def abort(self) -> None:
-        for worker in self._workers:
-            worker.abort()
-
-    async def _run(self, worker: Worker) -> None:
-        try:
-            await worker.run()
-        finally:
-            for other in self._workers:
-                other._drain()

@@ -1,0 +1,122 @@
+"""Memory in which a worker tells its keeper about the running jobs.
+
+The keeper can read it while a job blocks the interpreter. A write never waits, and replaces the
+one before, which is what progress needs.
+"""
+
+import mmap
+import os
+import struct
+import tempfile
+import zlib
+from collections.abc import Iterator
+
+import msgspec
+
+FREE, RUNNING, TOLD = b"\0", b"\1", b"\2"
+NO_NEWS, NEWS = b"\0", b"\1"
+CELL_BYTES = 4096
+# A cell begins with the key of its delivery, and then has a report's checksum and length.
+KEY, HEAD = struct.Struct("I"), struct.Struct("II")
+
+
+class Progress(msgspec.Struct):
+    fraction: float | None
+    text: str
+
+
+class ProgressReport(msgspec.Struct, array_like=True):
+    session: str
+    handle: str
+    delivery: str
+    progress: Progress
+
+
+read_report = msgspec.json.Decoder(ProgressReport).decode
+
+
+def key_of(session: str, delivery: str) -> int:
+    return zlib.crc32(f"{session} {delivery}".encode())
+
+
+class Board:
+    """Has a cell for each running job. All states come first, then all flags, then the cells."""
+
+    def __init__(self, descriptor: int, size: int) -> None:
+        self.descriptor, self.size = descriptor, size
+        self._memory = mmap.mmap(descriptor, size * (2 + CELL_BYTES))
+
+    @classmethod
+    def create(cls, size: int) -> "Board":
+        """Raises `OSError`."""
+        if hasattr(os, "memfd_create"):  # A container may have no writable folder.
+            descriptor = os.memfd_create("waybill")
+        else:
+            with tempfile.TemporaryFile() as file:
+                descriptor = os.dup(file.fileno())
+        try:
+            os.ftruncate(descriptor, size * (2 + CELL_BYTES))
+            return cls(descriptor, size)
+        except OSError:
+            os.close(descriptor)
+            raise
+
+    def close(self) -> None:
+        """The memory stays, since a job's thread may outlast its worker."""
+        os.close(self.descriptor)
+
+    def occupy(self, session: str, delivery: str) -> "Cell | None":
+        index = self._memory.find(FREE, 0, self.size)
+        if index < 0:
+            return None
+        KEY.pack_into(self._memory, self._start(index), key_of(session, delivery))
+        self.mark(index, RUNNING)
+        return Cell(self, index, session)
+
+    def mark(self, index: int, state: bytes) -> None:
+        self._memory[index] = state[0]
+
+    def keys(self, state: bytes) -> set[int]:
+        """Returns the keys of the deliveries in a state."""
+        indexes = self._find(state, 0)
+        return {KEY.unpack_from(self._memory, self._start(index))[0] for index in indexes}
+
+    def write(self, index: int, report: ProgressReport) -> None:
+        text = msgspec.json.encode(report)
+        record = HEAD.pack(zlib.crc32(text), len(text)) + text
+        start = self._start(index) + KEY.size
+        if KEY.size + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
+            self._memory[start : start + len(record)] = record
+            self._memory[self.size + index] = NEWS[0]
+
+    def take_news(self) -> Iterator[tuple[int, ProgressReport]]:
+        """Yields each report once, with the index of its cell."""
+        for index in self._find(NEWS, self.size):
+            self._memory[self.size + index] = NO_NEWS[0]
+            start = self._start(index)
+            record = self._memory[start + KEY.size : start + CELL_BYTES]
+            checksum, length = HEAD.unpack_from(record)
+            text = record[HEAD.size : HEAD.size + length]
+            if not text or zlib.crc32(text) != checksum:  # The job is writing at this moment.
+                self._memory[self.size + index] = NEWS[0]
+            elif self._memory[index] != FREE[0]:
+                yield index, read_report(text)
+
+    def _start(self, index: int) -> int:
+        return 2 * self.size + index * CELL_BYTES
+
+    def _find(self, byte: bytes, start: int) -> Iterator[int]:
+        position = start - 1
+        while (position := self._memory.find(byte, position + 1, start + self.size)) >= 0:
+            yield position - start
+
+
+class Cell(msgspec.Struct):
+    """The part of a board that belongs to one delivery."""
+
+    board: Board
+    index: int
+    session: str
+
+    def mark(self, state: bytes) -> None:
+        self.board.mark(self.index, state)

@@ -1,0 +1,35 @@
+"""What a worker and its keeper tell each other."""
+
+import msgspec
+
+from ._transport import Endpoint
+
+
+class SessionOrder(msgspec.Struct):
+    name: str
+    queue: str
+    endpoint: Endpoint
+    concurrency: int
+    stream_ms: int
+    job_timeout_s: float
+
+
+class KeeperOrder(msgspec.Struct):
+    parent: int
+    sessions: list[SessionOrder]
+    board: int | None
+    board_size: int
+    # How long the worker may miss the stops of all its jobs. With None, the keeper never ends it.
+    blocked_s: float | None
+
+
+class Event(msgspec.Struct, rename="camel", omit_defaults=True):
+    """An event of docs/sessions.md, or the keeper's own `broken` or `rejected`."""
+
+    session: str
+    kind: str
+    delivery: str = ""
+    reason: str = ""
+    in_ms: int = 0
+    message: str = ""
+    code: str = ""

@@ -1,0 +1,148 @@
+"""Functions that change in a rollout, and names that collide."""
+
+import ast
+import dataclasses
+import graphlib
+import importlib
+import sys
+from typing import TypedDict
+
+import msgspec
+import pydantic
+import pytest
+import waybill
+from support import SOURCE, reaches
+
+
+def test_an_unknown_argument_leaves_the_job_to_newer_workers(site):
+    old, new = site.queue(), site.queue()
+    old.job(name="encode")(lambda job, url: "old")
+    encode = new.job(name="encode")(lambda job, url, height=720: [height, job.attempt])
+    forgotten = encode.send("a", height=1)
+    site.set_checkpoint({"$waybill": {"unknownSince": 1}})
+    run = encode.send("a", height=1080)
+    old.drain()
+    assert "with the parameter 'height'" in reaches(forgotten, "failed").error
+    assert run.retry() and new.drain() == 1 and run.result(0) == [1080, 1]
+
+
+def test_keyword_arguments_take_the_rest(site):
+    queue = site.queue()
+
+    @queue.job
+    def tolerant(job, url: str, **later: set[int]) -> str:
+        return repr(later)
+
+    run = tolerant.send("a", sizes={1}, later={2})
+    queue.drain()
+    assert run.result(0) == "{'sizes': {1}, 'later': {2}}"
+    with pytest.raises(TypeError, match="multiple values"):
+        tolerant.send("a", job={1})
+
+
+@dataclasses.dataclass
+class Order:
+    id: int
+
+
+class Row(TypedDict):
+    id: int
+
+
+class Tagged(msgspec.Struct, tag=True, rename="upper"):
+    id: int
+
+
+class Model(pydantic.BaseModel):
+    number: int = pydantic.Field(alias="id")
+
+
+class Lenient(Model, extra="ignore"):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("kind", "known", "is_logged"),
+    [
+        (Order, {"id": 1}, True),
+        (Row, {"id": 1}, True),
+        (Tagged, {"type": "Tagged", "ID": 1}, True),
+        (Model, {"id": 1}, True),
+        (Lenient, {"id": 1}, False),
+    ],
+)
+def test_a_dropped_field_is_logged_once(site, caplog, kind, known, is_logged):
+    queue = site.queue()
+
+    @queue.job
+    def refund(job, orders: dict[int, list[kind]]) -> None: ...
+
+    queue.counts()
+    for order in (known, known | {"dry_run": True}, known | {"dry_run": False}):
+        site.send("refund", {"orders": {"7": [order]}})
+    queue.drain()
+    assert queue.counts()["succeeded"] == 3
+    assert caplog.text.count("drops the unknown field") == caplog.text.count("dry_run") == is_logged
+
+
+def test_a_second_function_of_one_name_is_refused():
+    class Bucket:
+        def empty(self, job): ...
+
+    def scale_by(factor):
+        return lambda job: factor
+
+    bucket = Bucket()
+    for first, same, other in [
+        (scale_by(2), scale_by(2), scale_by(3)),
+        (bucket.empty, bucket.empty, Bucket().empty),
+    ]:
+        define = waybill.Queue("q").job(name="one")
+        define(first)
+        define(same)
+        with pytest.raises(ValueError, match="has the name one already"):
+            define(other)
+
+
+SHARED = waybill.Queue("shared")
+
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_each_test_may_define_a_function_anew(number):
+    SHARED.job(name="local")(lambda job: number)
+
+
+def test_a_reloaded_module_replaces_its_function_and_its_hook(site, stack, monkeypatch):
+    source = """
+from home import queue, seen
+import contextlib
+
+@queue.around_job
+@contextlib.contextmanager
+def hook(job):
+    seen.append({0})
+    yield
+
+@queue.job
+def version(job):
+    return {0}
+"""
+    (site.folder / "home.py").write_text("import waybill\nqueue, seen = waybill.Queue('q'), []")
+    (site.folder / "edited.py").write_text(source.format(1))
+    monkeypatch.syspath_prepend(site.folder)
+    module = importlib.import_module("edited")
+    for name in ("home", "edited"):
+        stack.callback(sys.modules.pop, name)
+    (site.folder / "edited.py").write_text(source.format(22))
+    run = importlib.reload(module).version.send()
+    module.queue.drain()
+    assert run.result(0) == 22 and module.seen == [22]
+
+
+def test_no_modules_import_each_other():
+    imports = {}
+    for file in (SOURCE / "waybill").glob("*.py"):
+        nodes = ast.walk(ast.parse(file.read_text()))
+        own = [node for node in nodes if isinstance(node, ast.ImportFrom) and node.level]
+        imports[file.stem] = {node.module or name.name for node in own for name in node.names}
+    graphlib.TopologicalSorter(imports).prepare()

@@ -1,0 +1,105 @@
+"""Counting, listing, retrying and redriving jobs, and the helps for tests."""
+
+import asyncio
+from datetime import datetime, timedelta, timezone
+
+import pytest
+import waybill
+from support import Cluster, echo_on
+
+
+def test_code_counts_lists_and_redrives_jobs(site, monkeypatch):
+    monkeypatch.setattr("waybill._manage.PAGE_JOBS", 2)
+    queue, broken = site.queue(retries=0), [True]
+    assert set(queue.counts().values()) == {0}
+
+    def divide(job, number):
+        if broken:
+            raise waybill.Fail(f"no {'odd & bad' if number % 2 else 'even'} number")
+        return number
+
+    first, second = queue.job(name="first")(divide), queue.job(name="second")(divide)
+    runs = [first.options(tenant="acme").send(number) for number in range(5)] + [second.send(5)]
+    queue.drain()
+    broken.clear()
+    assert queue.counts()["failed"] == asyncio.run(queue.acounts())["failed"] == 6
+    assert {job.id for job in queue.jobs("failed")} == {run.id for run in runs}
+    odd = queue.jobs("failed", tenant="acme", error="odd & bad", arguments=True)
+    assert sorted(job.arguments["number"] for job in odd) == [1, 3]
+
+    async def functions():
+        return [job.function async for job in queue.ajobs(state="failed", function=second)]
+
+    assert asyncio.run(functions()) == ["second"]
+    assert runs[0].redrive() and not asyncio.run(runs[0].aredrive())
+    assert queue.redrive(function="second") == 1 and asyncio.run(queue.aredrive()) == 4
+    queue.drain()
+    assert [run.result(0) for run in runs] == list(range(6))
+    with pytest.raises(waybill.Rejected, match="state must be"):
+        next(queue.jobs("broken"))
+    with pytest.raises(waybill.Rejected, match="error must have"):
+        queue.redrive(error="")
+
+
+def test_a_status_has_its_function_arguments_and_times(site):
+    echo = echo_on(queue := site.queue())
+    since = datetime.now(timezone.utc) - timedelta(seconds=1)
+    run = echo.send([1])
+    assert (run.status().started_at, run.status().ended_at) == (None, None)
+    queue.drain()
+    status = asyncio.run(run.astatus(arguments=True))
+    assert (status.function, status.arguments) == ("echo", {"value": [1]})
+    assert since < status.sent_at <= status.started_at <= status.ended_at
+    assert (run.status().function, run.status().ended_at) == ("echo", status.ended_at)
+    assert len({status, run.status()}) == 1
+
+
+def test_a_retry_ends_a_delay_or_a_backoff_and_a_job_knows_its_last_attempt(site):
+    queue, seen = site.queue(retries=1, retry_delay=600), []
+    run = queue.job(name="flaky")(lambda job: seen.append(job.is_last_attempt) or 1 / 0)
+    run = run.options(delay=600).send()
+    assert run.retry()
+    queue.work(max_jobs=1)
+    assert asyncio.run(run.aretry())
+    queue.work(max_jobs=1)
+    assert seen == [False, True] and not run.retry()
+
+
+def test_a_test_sees_errors_and_skips_delays(site, monkeypatch):
+    queue, attempts = site.queue(retries=2, retry_delay=600), []
+
+    @queue.job
+    def flaky(job):
+        attempts.append(job.attempt)
+        if job.attempt < 3:
+            raise KeyError(job.attempt)
+        if not job.checkpoint:
+            job.save("snoozed")
+            raise waybill.Snooze(3600)
+
+    run = flaky.options(delay=3600).send()
+    site.send("unknown", {})
+    with pytest.raises(KeyError, match="1"):
+        queue.drain(raise_errors=True, skip_delays=True)
+    asyncio.run(queue.adrain(skip_delays=True))
+    assert attempts == [1, 2, 3, 3] and run.status().state == "succeeded"
+
+    @queue.job
+    def endless(job):
+        raise waybill.Snooze(3600)
+
+    endless.send()
+    monkeypatch.setattr("waybill._drainer.SKIP_ROUNDS_MAX", 2)
+    with pytest.raises(waybill.Error, match="without end"):
+        queue.drain(skip_delays=True)
+
+
+def test_no_answer_leaves_out_a_broker_in_silence(stack, tmp_path):
+    site = Cluster(stack, tmp_path, brokers=2)
+    queue = site.queue()
+    queue.counts()
+    site.brokers[1].kill()
+    queue._channel(True).timeout = 0.5
+    for call in (queue.counts, queue.redrive, lambda: list(queue.jobs("failed"))):
+        with pytest.raises(waybill.Unavailable, match="without broker"):
+            call()
