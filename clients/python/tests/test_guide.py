@@ -1,9 +1,15 @@
 """The guide, the example, the types and the fixture, as a newcomer meets them."""
 
+import contextlib
+import gzip
+import http.server
+import json
 import re
 import socket
+import sqlite3
 import subprocess
 import sys
+import threading
 
 import pytest
 import waybill.testing
@@ -84,6 +90,33 @@ def test_the_example_service(site):
     site.python("-c", "from service import film; assert film.send(3).result() == 3")
     worker.terminate()
     assert (worker.stdout.read(), worker.wait()) == ("model loaded\n", 0)
+
+
+def test_the_example_shop(site):
+    events = []
+
+    class Sentry(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            envelope = gzip.decompress(self.rfile.read(int(self.headers["Content-Length"])))
+            events.extend(item for item in map(json.loads, envelope.splitlines()) if "user" in item)
+            self.send_response(200)
+            self.end_headers()
+
+    sentry = site.stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), Sentry))
+    threading.Thread(target=sentry.serve_forever, daemon=True).start()
+    site.stack.callback(sentry.shutdown)
+    site.variables["SENTRY_DSN"] = f"http://key@127.0.0.1:{sentry.server_port}/1"
+    site.variables["no_proxy"] = "127.0.0.1"
+    site.variables["PYTHONPATH"] += f":{ROOT / 'examples/shop'}"
+    charge = site.queue("payments", retries=3).job(name="charge")(lambda job, cents, user: None)
+    paid = charge.options(metadata={"request": "r-17"}).send(17, "ann")
+    charge.send(-1, "bob")
+    log = site.python("-m", "waybill", "shop", "--processes=4", "--max-jobs=3")
+    assert paid.result(0) == 17 and re.search(r"sending a receipt.*request\W+r-17", log)
+    (event,) = events
+    assert event["user"]["id"] == "bob" and event["exception"]["values"][-1]["type"] == "Fail"
+    with contextlib.closing(sqlite3.connect(site.folder / "shop.db")) as database:
+        assert database.execute("select * from charges").fetchall() == [(17,)]
 
 
 def test_a_test_server_ends_with_its_parent(site):
