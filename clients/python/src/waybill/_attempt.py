@@ -1,11 +1,12 @@
 """Runs one delivery, and decides its outcome."""
 
 import asyncio
+import contextlib
 import functools
-import inspect
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any
+from types import CoroutineType
+from typing import Any, TypeVar
 
 from msgspec.json import decode
 
@@ -23,6 +24,8 @@ from ._signature import UnknownArgument
 from ._threads import Threads
 from ._wire import Fields, log, printable
 
+T = TypeVar("T")
+
 ROLLOUT_S, UNKNOWN_SNOOZE_S = 600, 10
 UNTAGGED = "function '' (the job has no tag, and the tag names the function)"
 PARENT_CHECK_S = 5
@@ -30,6 +33,8 @@ PARENT_CHECK_S = 5
 RESULT_BYTES = 4 << 20
 
 Outcome = tuple[Report, Fields]
+# What a `def` leaves: the fields of its ack, or more work if a decorator has hidden an `async def`.
+Rest = Fields | Coroutine[Any, Any, Fields]
 
 
 class Attempt:
@@ -128,39 +133,44 @@ class Attempt:
                 awaiting = functools.partial(self._await, function, call)
                 fields = await self._allow_cancel(_hooks.asurround(hooks, job, awaiting))
             else:
-                fields = await self._allow_cancel(self._await(function, call))
+                fields = ack_for(function, await self._allow_cancel(call()))
         log.debug("%s has returned", self)
         return "ack", fields
 
     async def _call_on_thread(
         self, function: Definition[Any], call: Callable[[], Any], threads: Threads
     ) -> Fields:
-        hooks, loop = function._hooks.around_job, asyncio.get_running_loop()
-
-        def call_and_dump() -> Fields | Coroutine[Any, Any, Fields]:
-            try:
-                if not inspect.iscoroutine(result := call()):
-                    return ack_for(function, result)
-            except Exception as error:
-                self._log_failure(error)
-                raise
-            # A decorator has hidden an `async def`. The hooks have begun on this thread.
-            rest = self._allow_cancel(self._await(function, lambda: result))
-            return asyncio.run_coroutine_threadsafe(rest, loop).result() if hooks else rest
-
-        def begin() -> Fields | Coroutine[Any, Any, Fields]:
-            if self.job._stopping:
-                raise Stopped(self.job._stopping)
-            return _hooks.surround(hooks, self.job, call_and_dump)
-
         self._interruptible = Interruptible()
-        fields, failure = await threads.run(functools.partial(self._interruptible.call, begin))
+        fields, failure = await threads.run(
+            functools.partial(self._interruptible.call, self._begin_on_thread, function, call)
+        )
         if failure is not None:
             try:
                 raise failure
             finally:
                 del failure  # Its traceback has this frame, and the cycle would keep the job's.
         return fields if isinstance(fields, dict) else await fields
+
+    def _begin_on_thread(self, function: Definition[Any], call: Callable[[], Any]) -> Rest:
+        if self.job._stopping:
+            raise Stopped(self.job._stopping)
+        if not function._hooks.around_job:
+            return self._call_and_dump(function, call)
+        with contextlib.ExitStack() as stack:
+            _hooks.enter(stack, function._hooks.around_job, self.job)
+            if isinstance(rest := self._call_and_dump(function, call), dict):
+                return rest
+            # The hooks have begun on this thread, so they must end on it.
+            return asyncio.run_coroutine_threadsafe(rest, self.delivery.loop).result()
+
+    def _call_and_dump(self, function: Definition[Any], call: Callable[[], Any]) -> Rest:
+        try:
+            if not isinstance(result := call(), CoroutineType):
+                return ack_for(function, result)
+        except Exception as error:
+            self._log_failure(error)
+            raise
+        return self._allow_cancel(self._await(function, functools.partial(identity, result)))
 
     async def _await(self, function: Definition[Any], call: Callable[[], Any]) -> Fields:
         try:
@@ -169,7 +179,7 @@ class Attempt:
             self._log_failure(error)
             raise
 
-    async def _allow_cancel(self, work: Coroutine[Any, Any, Fields]) -> Fields:
+    async def _allow_cancel(self, work: Coroutine[Any, Any, T]) -> T:
         self._cancellable = asyncio.current_task()
         try:
             return await work
@@ -237,6 +247,10 @@ class Attempt:
             # Another join of the same task group may have gone on after this one's snooze.
             return "nack", nack_for(meaning) | {"checkpoint": self.delivery.checkpoint.text()}
         return "nack", nack_for(meaning)
+
+
+def identity(value: T) -> T:
+    return value
 
 
 def fail(message: str) -> None:

@@ -34,7 +34,7 @@ class Batcher:
         self, call: Callable[[list[bytes]], Awaitable[Results]], patience_s: float | None = None
     ) -> None:
         self._call, self._patience_s = call, patience_s
-        self._requests: set[asyncio.Task[None]] = set()
+        self._slow_tasks: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[tuple[bytes, asyncio.Future[Fields]]] = deque()
         self._task: asyncio.Task[None] | None = None
@@ -47,13 +47,23 @@ class Batcher:
         return future
 
     async def _flush(self) -> None:
-        while self._waiting:
+        own = self._task
+        while self._waiting and self._task is own:
             if self._patience_s is None:
                 await self._request()
-            else:
-                self._requests.add(request := self._loop.create_task(self._request()))
-                request.add_done_callback(self._requests.discard)
-                await asyncio.wait([request], timeout=self._patience_s)
+                continue
+            timer = self._loop.call_later(self._patience_s, self._leave_behind)
+            try:
+                await self._request()
+            finally:
+                timer.cancel()
+
+    def _leave_behind(self) -> None:
+        """Lets a slow request finish by itself, while another task takes the next entries."""
+        if slow := self._task:
+            self._slow_tasks.add(slow)
+            slow.add_done_callback(self._slow_tasks.discard)
+        self._task = self._loop.create_task(self._flush())
 
     async def _request(self) -> None:
         entries, futures = self._take()

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-FREE, RUNNING, TOLD = b"\0", b"\1", b"\2"
-NO_NEWS, NEWS = b"\0", b"\1"
+FREE, RUNNING, TOLD = range(3)
+NO_NEWS, NEWS = range(2)
 CELL_BYTES = 4096
 # A cell begins with the key of its delivery, and then has a report's checksum and length.
 KEY, HEAD = struct.Struct("I"), struct.Struct("II")
@@ -44,6 +44,7 @@ class Board:
 
     def __init__(self, descriptor: int, size: int) -> None:
         self.descriptor, self.size = descriptor, size
+        self._cells = 2 * size
         self._memory = mmap.mmap(descriptor, size * (2 + CELL_BYTES))
 
     @classmethod
@@ -66,17 +67,17 @@ class Board:
         os.close(self.descriptor)
 
     def occupy(self, session: str, delivery: str) -> "Cell | None":
-        index = self._memory.find(FREE, 0, self.size)
+        index = self._memory.find(b"\0", 0, self.size)
         if index < 0:
             return None
-        KEY.pack_into(self._memory, self._start(index), key_of(session, delivery))
-        self.mark(index, RUNNING)
+        KEY.pack_into(self._memory, self._cells + index * CELL_BYTES, key_of(session, delivery))
+        self._memory[index] = RUNNING
         return Cell(self, index, session)
 
-    def mark(self, index: int, state: bytes) -> None:
-        self._memory[index] = state[0]
+    def mark(self, index: int, state: int) -> None:
+        self._memory[index] = state
 
-    def keys(self, state: bytes) -> set[int]:
+    def keys(self, state: int) -> set[int]:
         """Returns the keys of the deliveries in a state."""
         indexes = self._find(state, 0)
         return {KEY.unpack_from(self._memory, self._start(index))[0] for index in indexes}
@@ -87,27 +88,27 @@ class Board:
         start = self._start(index) + KEY.size
         if KEY.size + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
             self._memory[start : start + len(record)] = record
-            self._memory[self.size + index] = NEWS[0]
+            self._memory[self.size + index] = NEWS
 
     def take_news(self) -> Iterator[tuple[int, ProgressReport]]:
         """Yields each report once, with the index of its cell."""
         for index in self._find(NEWS, self.size):
-            self._memory[self.size + index] = NO_NEWS[0]
+            self._memory[self.size + index] = NO_NEWS
             start = self._start(index)
             record = self._memory[start + KEY.size : start + CELL_BYTES]
             checksum, length = HEAD.unpack_from(record)
             text = record[HEAD.size : HEAD.size + length]
             if not text or zlib.crc32(text) != checksum:  # The job is writing at this moment.
-                self._memory[self.size + index] = NEWS[0]
-            elif self._memory[index] != FREE[0]:
+                self._memory[self.size + index] = NEWS
+            elif self._memory[index] != FREE:
                 yield index, read_report(text)
 
     def _start(self, index: int) -> int:
-        return 2 * self.size + index * CELL_BYTES
+        return self._cells + index * CELL_BYTES
 
-    def _find(self, byte: bytes, start: int) -> Iterator[int]:
+    def _find(self, byte: int, start: int) -> Iterator[int]:
         position = start - 1
-        while (position := self._memory.find(byte, position + 1, start + self.size)) >= 0:
+        while (position := self._memory.find(bytes([byte]), position + 1, start + self.size)) >= 0:
             yield position - start
 
 
@@ -117,6 +118,3 @@ class Cell(msgspec.Struct):
     board: Board
     index: int
     session: str
-
-    def mark(self, state: bytes) -> None:
-        self.board.mark(self.index, state)

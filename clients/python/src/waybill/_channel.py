@@ -140,10 +140,11 @@ class Channel(ABC):
         """Makes one try of a report about a delivery. Returns False if its lease is lost."""
         # A slow broker must not hold up the reports to others, or their jobs would stall.
         broker = delivery.rsplit(":", 3)[0]
-        with contextlib.suppress(Rejected):
+        try:
             await self._submit(kind, encode({"receiptHandle": handle, **fields}), broker)
             return True
-        # Only the status of a single call tells a late report from an invalid one.
+        except Rejected:
+            pass  # Only the status of a single call tells a late report from an invalid one.
         try:
             await self.transport.call("POST", f"leases/{handle}/{kind}", encode(fields))
         except Rejected as error:

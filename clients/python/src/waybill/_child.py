@@ -14,15 +14,17 @@ import sys
 
 import msgspec
 
-from . import _client, _lifeline, _registry, _work
+from . import _client, _lifeline, _registry
 from ._attempt import Attempt
 from ._blocking import run_blocking
 from ._board import Board, Cell
 from ._child_wire import Begin, Done, Link, QueueOutline, Ready, Setup, Stop, read_setup
 from ._delivery import Delivery
-from ._registry import MAIN_IN_CHILD, Registry
+from ._registry import Registry
 from ._threads import Threads
 
+# The name of the main script in a child, as in multiprocessing.
+MAIN_IN_CHILD = "__mp_main__"
 ADVICE = "define queues, functions and hooks when a module is imported, outside `if __name__ == …`"
 
 
@@ -33,8 +35,8 @@ def main(connection: int, lifeline: int) -> None:
     link.set_inheritable(False)
     setup = read_setup(link)
     _client.redirect(setup.test_endpoint)
-    load(setup)
-    registries = [find(outline) for outline in setup.queues]
+    declared = load(setup)
+    registries = [find(outline, declared) for outline in setup.queues]
 
     def create(threads: Threads) -> Child:
         return Child(link, setup, registries, threads)
@@ -43,9 +45,11 @@ def main(connection: int, lifeline: int) -> None:
     run_blocking(create, uses_caller=True, signal_limit=math.inf)
 
 
-def load(setup: Setup) -> None:
+def load(setup: Setup) -> list[Registry]:
+    """Imports the application, and returns its queues."""
     sys.argv[:] = setup.arguments
-    _work.is_child_loading = True
+    declared: list[Registry] = []
+    _registry.loading = declared
     spec = None
     if setup.main_module:
         spec = importlib.util.find_spec(setup.main_module)
@@ -61,11 +65,12 @@ def load(setup: Setup) -> None:
         loader.exec_module(module)
     for name in setup.modules:
         importlib.import_module(name)
-    _work.is_child_loading = False
+    _registry.loading = None
+    return declared
 
 
-def find(outline: QueueOutline) -> Registry:
-    for registry in reversed(list(_registry.in_use.values())):
+def find(outline: QueueOutline, declared: list[Registry]) -> Registry:
+    for registry in reversed(declared):
         if outline.is_part_of(QueueOutline.of(registry)):
             return registry
     raise SystemExit(f"a child process lacks queue {outline.name}, or a part of it; {ADVICE}")

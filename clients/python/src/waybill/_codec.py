@@ -160,7 +160,7 @@ class Checkpoint:
     def __init__(self, text: str | None = None) -> None:
         self.value = as_json(text) if text else "null"
         self.state: Fields = {}
-        if self._is_envelope():
+        if text and self._is_envelope():
             envelope = self.load()
             if isinstance(envelope[ENVELOPE], dict):
                 self.value, self.state = dumps(envelope.get("value")), envelope[ENVELOPE]

@@ -27,7 +27,7 @@ class Delivery:
         # With a cell, the worker's keeper sends the progress. Otherwise this event loop does.
         self.cell: Cell | None = None
         self._owns_cell = True
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self._progress: Progress | None = None
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
@@ -66,12 +66,12 @@ class Delivery:
         self._progress = progress
         if not self._has_news:
             self._has_news = True
-            notify(self._loop, self._start_reporter)
+            notify(self.loop, self._start_reporter)
 
     def end(self) -> None:
         self.is_over = True
         if self.cell and self._owns_cell:
-            self.cell.mark(FREE)
+            self.cell.board.mark(self.cell.index, FREE)
         self.cell = None
         if self._reporter:
             self._reporter.cancel()

@@ -2,13 +2,13 @@
 
 import contextlib
 import functools
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
 from . import _depth, _trace
 from ._call import Call, Definition
-from ._channel import QueueSpec
+from ._channel import Channel, QueueSpec
 from ._client import Client
 from ._hooks import Hooks, write_metadata
 from ._job import Job
@@ -98,15 +98,19 @@ class Function(Definition[R], Generic[P, R]):
         vars(copy).update(vars(self), _fields=fields)
         return copy
 
-    async def _send(self, args: tuple[Any, ...], kwargs: Fields, is_blocking: bool) -> str:
+    def _send(self, args: tuple[Any, ...], kwargs: Fields, is_blocking: bool) -> Awaitable[str]:
         message: Fields = self._fields | {"body": self._signature.dump_arguments(args, kwargs)}
         if properties := _trace.current() | _depth.current():
             message["properties"] = message.get("properties", {}) | properties
-        if not self._hooks.around_send:
-            return await self._channel(is_blocking).send(message)
+        channel = self._client._channel(self._queue, is_blocking)
+        if self._hooks.around_send:
+            return self._send_in_hooks(channel, message)
+        return channel.send(message)
+
+    async def _send_in_hooks(self, channel: Channel, message: Fields) -> str:
         with contextlib.ExitStack() as stack:
             self._enter_hooks(stack, message)
-            return await self._channel(is_blocking).send(message)
+            return await channel.send(message)
 
 
 class AsyncFunction(Function[P, R]):

@@ -66,16 +66,8 @@ def enter(stack: contextlib.ExitStack, hooks: list[Hook], subject: object) -> No
         stack.push(unable_to_hide(manager))
 
 
-def surround(hooks: list[Hook], subject: object, call: Callable[[], T]) -> T:
-    if not hooks:
-        return call()
-    with contextlib.ExitStack() as stack:
-        enter(stack, hooks, subject)
-        return call()
-
-
 async def asurround(hooks: list[Hook], subject: object, call: Callable[[], Awaitable[T]]) -> T:
-    """Like `surround`, with asynchronous hooks too."""
+    """Calls within the hooks, which may be asynchronous. The rules are those of `enter`."""
     async with contextlib.AsyncExitStack() as stack:
         for hook in hooks:
             manager = hook(subject)

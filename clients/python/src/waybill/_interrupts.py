@@ -18,10 +18,10 @@ class Interruptible:
         self._lock = threading.Lock()
         self._was_interrupted = False
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
         try:
             self._thread = threading.get_ident()
-            return function()
+            return function(*arguments)
         finally:
             with self._lock:
                 self._thread = None

@@ -54,7 +54,6 @@ class Job:
         # A job that knows of its stop is cleaning up, so its worker leaves it more time.
         self._knows_of_stop = False
         self._delivery: Delivery | None = None
-        self._checkpoint = Checkpoint()
         if checkpoint is not None:
             self._checkpoint.set(checkpoint)
 
@@ -75,6 +74,11 @@ class Job:
 
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"
+
+    @functools.cached_property
+    def _checkpoint(self) -> Checkpoint:
+        """A job from a server has that of its delivery instead."""
+        return Checkpoint()
 
     @property
     def stopping(self) -> StopReason | None:

@@ -1,14 +1,12 @@
 """What the code has defined for one queue, and where."""
 
 import inspect
-import itertools
 import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import CodeType, FrameType
 from typing import Any
-from weakref import WeakValueDictionary
 
 from . import _hooks
 from ._call import Definition
@@ -18,12 +16,8 @@ from ._hooks import Hook, Hooks
 from ._schedule import Schedule
 from ._threads import Threads
 
-# The name of the main script in a child process, as in multiprocessing.
-MAIN_IN_CHILD = "__mp_main__"
-
-numbers = itertools.count()
-# The registries that have functions, oldest first. A child process finds its queues here.
-in_use: "WeakValueDictionary[int, Registry]" = WeakValueDictionary()
+# While a child process imports the application: the registries that have got functions.
+loading: "list[Registry] | None" = None
 started_hooks: list[Hook] = []
 
 
@@ -74,8 +68,8 @@ class Registry:
                     f"{origin(other._handler)} has the name {name} already; "
                     "give each function its own, with @queue.job(name=...)"
                 )
-        if not self.functions:
-            in_use[next(numbers)] = self
+        if loading is not None and not self.functions:
+            loading.append(self)
         self.functions[name], self._sources[name] = function, source
 
     def add_hook(self, hooks: list[Hook], hook: Hook) -> None:

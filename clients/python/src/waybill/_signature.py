@@ -17,6 +17,10 @@ from ._wire import Fields, log
 
 WARNINGS_MAX = 100
 
+# The types that need none of the checks of `dump_plain`.
+EXACT = frozenset({str, int, bool, type(None)})
+
+encode = msgspec.json.Encoder().encode
 split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -59,6 +63,7 @@ class Signature:
                 self._required.add(parameter.name)
         # It is filled late, since an annotation may name a class that is defined further down.
         self._codecs: dict[str, Codec] = {}
+        self._exact_types: dict[str, frozenset[type]] = {}
         self._unusable: set[str] = set()
         self._warnings: set[str] = set()
 
@@ -74,6 +79,11 @@ class Signature:
 
     def dump_arguments(self, args: tuple[Any, ...], kwargs: Fields) -> str:
         named = self._bind(args, kwargs)
+        for name, value in named.items():
+            if type(value) not in self._exact_types.get(name, ()):
+                break
+        else:
+            return encode(named).decode()
         try:
             body = dump_plain(named)
         except HasModel:
@@ -105,7 +115,9 @@ class Signature:
     def dump_result(self, value: object) -> str:
         """A result of another type is stored all the same, since its job has done its work."""
         codec = self.result
-        text = "null" if value is None else codec.dump(value)
+        if type(value) in EXACT and type(value) in codec.safe_types:
+            return encode(value).decode()
+        text = codec.dump(value)
         if type(value) not in codec.safe_types and codec.annotation is not type(None):
             try:
                 self._check_arrival(codec, value, text.encode())
@@ -210,6 +222,7 @@ class Signature:
         if not (codec := self._codecs.get(parameter.name)):
             codec = self._create_codec(parameter.name, parameter.annotation)
             self._codecs[parameter.name] = codec
+            self._exact_types[parameter.name] = codec.safe_types & EXACT
         return codec
 
     def _create_codec(self, name: str, annotation: Any) -> Codec:

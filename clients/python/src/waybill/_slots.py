@@ -1,58 +1,61 @@
 """A worker's concurrency, at which its queues take turns."""
 
 import asyncio
-import math
+import sys
 from collections import deque
 
 
 class Slots:
     """Counts the jobs that may begin. `budget` bounds their number over the worker's life."""
 
-    def __init__(self, size: int, budget: float = math.inf) -> None:
+    def __init__(self, size: int, budget: int | None = None) -> None:
         self.size = self._free = size
-        self._budget = budget
-        self._turns: deque[asyncio.Event] = deque()
+        self._budget = sys.maxsize if budget is None else budget
+        self._turns: deque[asyncio.Future[None]] = deque()
 
     async def reserve(self, most: int, goes_first: bool = False) -> int:
         """Waits behind the earlier callers, and takes from 1 to `most` slots."""
-        if self._turns or not self._available():
-            turn = asyncio.Event()
-            self._turns.insert(0 if goes_first else len(self._turns), turn)
+        turns = self._turns
+        count = 0 if turns else self.take(most)
+        while not count:
+            turn = asyncio.get_running_loop().create_future()
+            turns.insert(0 if goes_first else len(turns), turn)
             try:
-                while self._turns[0] is not turn or not self._available():
-                    turn.clear()
-                    await turn.wait()
+                if goes_first:
+                    self.release(0)
+                await turn
+                count = self.take(most)
             finally:
-                self._turns.remove(turn)
-                self._wake()
-        return self.take(most)
+                turns.remove(turn)
+                if turns:
+                    self.release(0)
+            goes_first = True  # A job that had already arrived has taken the slot.
+        return count
 
     def take(self, most: int) -> int:
         """Takes the slots that are free now, which may be none."""
-        count = min(most, self._available())
+        if self._free <= 0:
+            return 0
+        count = min(most, self._free, self._budget)
         self._free -= count
         self._budget -= count
         return count
 
     def put_back(self, count: int) -> None:
         """Returns slots in which no job has begun."""
-        self._budget += count
-        self.release(count)
+        if count:
+            self._budget += count
+            self.release(count)
 
     def release(self, count: int = 1) -> None:
+        """Frees slots, and wakes the caller whose turn it is."""
         self._free += count
-        self._wake()
+        if self._turns and self._free > 0 and self._budget and not self._turns[0].done():
+            self._turns[0].set_result(None)
 
     def withdraw(self, count: int = 1) -> None:
         """Undoes a `release`, for a slot whose process is missing."""
         self._free -= count
 
     def has_room(self) -> bool:
-        return self._available() > 0
-
-    def _available(self) -> int:
-        return int(max(min(self._free, self._budget), 0))
-
-    def _wake(self) -> None:
-        if self._turns and self._available():
-            self._turns[0].set()
+        return self._free > 0 and self._budget > 0

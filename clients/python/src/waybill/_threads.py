@@ -2,7 +2,6 @@
 
 import _thread
 import asyncio
-import contextlib
 import contextvars
 import os
 import queue
@@ -39,8 +38,10 @@ def on_shared_loop(call: Coroutine[Any, Any, T]) -> T:
 
 def notify(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
     """Calls back on a loop, unless that has ended."""
-    with contextlib.suppress(RuntimeError):
+    try:
         loop.call_soon_threadsafe(callback, *args)
+    except RuntimeError:
+        pass
 
 
 class Threads:

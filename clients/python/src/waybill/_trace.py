@@ -32,6 +32,8 @@ def span(message: Message) -> contextlib.AbstractContextManager[object]:
     """Continues the trace of a message in the current task."""
     properties = message.properties
     parent = properties.get("traceparent") or message.traceparent
+    if not parent and "opentelemetry.trace" not in sys.modules and not of_job.get():
+        return NO_SPAN
     context = present(traceparent=parent, tracestate=properties.get("tracestate")) if parent else {}
     of_job.set(context)
     if "opentelemetry.trace" not in sys.modules:

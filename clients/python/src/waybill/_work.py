@@ -5,6 +5,7 @@ import math
 import os
 from dataclasses import dataclass
 
+from . import _registry
 from ._blocking import is_main_thread, run_blocking
 from ._feed import Feed
 from ._processes import ProcessOptions, ProcessWorker
@@ -16,8 +17,6 @@ from ._wire import Duration, log, seconds
 from ._worker import Limits, Worker
 
 CONCURRENCY_MAX = 65535
-
-is_child_loading = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +67,7 @@ class Options:
 
 
 def work(registries: list[Registry], options: Options) -> None:
-    if is_child_loading:
+    if _registry.loading is not None:
         raise RuntimeError(
             'a child process imports this module; put work() under `if __name__ == "__main__":`'
         )
@@ -100,7 +99,7 @@ def create_feeds(
     if not (registries := list(dict.fromkeys(registries))):
         raise ValueError("a worker needs a queue")
     name, feeds = new_name(), []
-    slots = Slots(count, options.max_jobs or math.inf)
+    slots = Slots(count, options.max_jobs)
     for index, registry in enumerate(registries):
         registry.check()
         if index and not options.shares_concurrency:

@@ -239,7 +239,7 @@ class Worker:
         key, reason = (event.session, event.delivery), cast(StopReason, event.reason)
         if attempt := self._attempts.get(key):
             if cell := attempt.delivery.cell:
-                cell.mark(TOLD)
+                cell.board.mark(cell.index, TOLD)
             attempt.stop(reason)
             self.loop.call_later(STOP_GRACE_S, self._check_stopped, event.session, attempt)
         else:
