@@ -68,6 +68,15 @@ class Python(Library):
         return [[sys.executable, WORKERS / "library.py"]]
 
 
+class PythonProcesses(Library):
+    def commands(self):
+        return [[sys.executable, "-m", "waybill", "library", "--processes", self.concurrency]]
+
+    def variables(self):
+        usual = super().variables()
+        return usual | {"PYTHONPATH": f"{usual['PYTHONPATH']}:{WORKERS}"}
+
+
 class TypeScript(Library):
     def commands(self):
         return [["node", WORKERS / "library.mjs"]]
@@ -177,4 +186,5 @@ class Push(Worker):
 
 
 CELERY = (CeleryPrefork, CelerySolo, CeleryThreads, CeleryGevent)
-KINDS = (Python, TypeScript, *CELERY, Program, Handler, Session, Balanced, Nginx, Polling, Push)
+LIBRARIES = (Python, PythonProcesses, TypeScript)
+KINDS = (*LIBRARIES, *CELERY, Program, Handler, Session, Balanced, Nginx, Polling, Push)

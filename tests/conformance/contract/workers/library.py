@@ -1,5 +1,7 @@
 """A worker of the Python library, with the suite's job."""
 
+import contextlib
+import os
 import time
 
 import job
@@ -11,11 +13,15 @@ greetings = waybill.Queue("greetings")
 @greetings.job
 def run(own: waybill.Job, name: str) -> str:
     def is_told(seconds):
-        time.sleep(seconds)
+        with contextlib.suppress(waybill.Stopped):  # A child process raises it with the request.
+            time.sleep(seconds)
         return own.stopping
 
-    job.run(name, own.attempt, None, is_told, report=lambda _: own.progress(text="working"))
+    # The death of a child process would not be that of its worker.
+    victim = None if __name__ == "__main__" else os.getppid()
+    job.run(name, own.attempt, None, is_told, victim, lambda _: own.progress(text="working"))
     return "done"
 
 
-greetings.work(job.CONCURRENCY)
+if __name__ == "__main__":
+    greetings.work(job.CONCURRENCY)
