@@ -92,6 +92,12 @@ CASES = {
         ASYNCIO,
         [SOLO, Side(CELERY, "threads", 600, 8, "redis"), Side(CELERY, "gevent", 600, 100, "redis")],
     ),
+    "python-processes": Case(
+        "Python with four child processes",
+        {"send": 1, "work": 1.5},
+        Side(PYTHON, "processes", 3_000, 4),
+        [Side(CELERY, "prefork", 600, 4, "redis")],
+    ),
     "celery-solo": celery_case("solo", 1),
     "celery-prefork": celery_case("prefork", 4),
     "typescript-brokers": brokers_case("TypeScript", PROMISES),

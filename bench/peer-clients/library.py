@@ -15,6 +15,7 @@ if LOAD.system == "gevent":
 import asyncio
 import itertools
 import os
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -103,6 +104,37 @@ def with_asyncio() -> None:
             time_sends(lambda numbers: runner.run(send_all(numbers)))
 
 
+def with_processes() -> None:
+    """Each child runs this function too. The worker counts their jobs through a named pipe."""
+    import waybill
+
+    queue, is_child = waybill.Queue(LOAD.queue), __name__ != "__main__"
+    pipe = f"{tempfile.gettempdir()}/waybill-bench-{os.getppid() if is_child else os.getpid()}"
+    counter = os.open(pipe, os.O_WRONLY) if is_child else -1
+
+    @queue.job
+    def measure(job: waybill.Job, body: str) -> int:
+        os.write(counter, b".")
+        return len(body)
+
+    def count() -> None:
+        handle = timed_handler(stored)
+        with open(pipe, "rb") as marks:
+            while marks.read(1):
+                handle(BODY)
+
+    def stored() -> int:
+        os.unlink(pipe)
+        return measure.get(LOAD.last).result()
+
+    if LOAD.action != "work":
+        time_sends(lambda numbers: [measure.send(BODY).id for _ in numbers])
+    elif not is_child:
+        os.mkfifo(pipe)
+        threading.Thread(target=count, daemon=True).start()
+        queue.work(processes=LOAD.at_once)
+
+
 def with_celery() -> None:
     """The system is the name of Celery's pool."""
     from celery import Celery
@@ -161,4 +193,5 @@ def with_celery() -> None:
         time_sends(send_all)
 
 
-{"waybill": with_waybill, "asyncio": with_asyncio}.get(LOAD.system, with_celery)()
+OURS = {"waybill": with_waybill, "asyncio": with_asyncio, "processes": with_processes}
+OURS.get(LOAD.system, with_celery)()
