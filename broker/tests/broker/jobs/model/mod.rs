@@ -3,6 +3,11 @@
 //! After each operation, it compares the answer, every status and the new results. An end must
 //! stay while its message is stored, unless a worker or an administrator replaces it.
 //! `WAYBILL_MODEL_SEED` runs one seed.
+//!
+//! `walk` tries every short life of a single job instead, and `rules` says what it expects.
+
+mod rules;
+mod walk;
 
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
