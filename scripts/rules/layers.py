@@ -33,6 +33,7 @@ CORE_ROWS: Rows = [
     ["settle"],
     ["append"],
     ["state"],
+    ["ends"],
     ["ledger"],
 ]
 CORE_FILES = ("core/mod.rs", "core/open.rs")
@@ -45,6 +46,7 @@ CORE_HOMES: Homes = {
     "Settler": ("core/settle/",),
     "Appender": ("core/append/",),
     "State": ("core/state/",),
+    "JobNotes": ("core/ends/",),
     "Ledger": ("core/ledger/",),
 }
 IMPL = re.compile(r"^[ \t]*impl\b[^{;]*?([\w:]+)\s*(?:\bwhere\b[^{]*)?\{", re.MULTILINE)

@@ -11,6 +11,7 @@
 //! | `settle` | [`Settler`] | ends and changes of leases |
 //! | `append` | [`Appender`] | sends, delays and transactions |
 //! | `state` | [`State`] | the store and the shared tables |
+//! | `ends` | | the records of a job's end, and what they mean |
 //! | `ledger` | [`ledger::Ledger`] | the leases of one group on one topic; pure |
 //!
 //! Every change updates memory first and submits its batch under the same lock, so the log has the
@@ -18,6 +19,7 @@
 //! discards the core and rebuilds it from the store, so no change ever needs undoing.
 
 pub mod append;
+mod ends;
 pub(crate) mod inspect;
 pub mod ledger;
 pub(crate) mod manage;

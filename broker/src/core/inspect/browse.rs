@@ -170,9 +170,9 @@ impl Inspector {
         row.description.offset = Some(found.entry.offset);
         row.description.store_timestamp = found.entry.store_time_ms;
         let key = QueueKey { topic: topic.id, queue: found.queue };
-        let marks = self.state.redrive_marks.0.lock();
+        let marks = &self.state.redrive_marks;
         row.dismissed = marks.is_dismissed(key, found.entry.offset);
-        row.redriven = !row.dismissed && marks.has(key, found.entry.offset);
+        row.redriven = marks.is_undone(key, found.entry.offset);
         Ok(row)
     }
 

@@ -130,11 +130,10 @@ impl Inspector {
     /// Returns the number of a group's dead letters that were neither redriven nor dismissed.
     pub fn dead_letters(&self, group: &str) -> u64 {
         let Some(topic) = self.state.catalog.topic(&dlq_topic(group)) else { return 0 };
-        let marks = self.state.redrive_marks.0.lock();
         let of_queue = |queue| {
             let key = QueueKey { topic: topic.id, queue };
             let (min, next) = self.state.store.bounds(key);
-            next.saturating_sub(min).saturating_sub(marks.count(key, min))
+            self.state.redrive_marks.count_open(key, min..next)
         };
         (0..queues(&topic)).map(of_queue).sum()
     }

@@ -11,8 +11,8 @@ use waybill_store::{Keyspace, ParkedMessage, QueueKey};
 
 use super::Inspector;
 use super::job_sources::Source;
+use crate::core::ends::JobSet;
 use crate::core::state::filter::tag_hash;
-use crate::core::state::notes::JobSet;
 use crate::core::state::positions::Match;
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
@@ -147,7 +147,7 @@ impl Counting<'_> {
         self.remove_marked(tally, key, min).await;
         self.examine(tally, source, key, end).await?;
         // The rest most likely has the usual state of its topic.
-        let marked = inspector.state.redrive_marks.0.lock().count(key, tally.next);
+        let marked = inspector.state.redrive_marks.count(key, tally.next);
         let rest = end.saturating_sub(tally.next).saturating_sub(marked);
         self.is_approximate |= rest > 0;
         let count = |state: JobState| {
@@ -164,8 +164,8 @@ impl Counting<'_> {
 
     /// Forgets the dead letters that were redriven or dismissed since the last count.
     async fn remove_marked(&self, tally: &mut EndTally, key: QueueKey, min: u64) {
-        let marks = &self.inspector.state.redrive_marks.0;
-        let count = marks.lock().count(key, min);
+        let marks = &self.inspector.state.redrive_marks;
+        let count = marks.count(key, min);
         if count == 0 || tally.marks == (min, count) {
             return;
         }
@@ -173,7 +173,6 @@ impl Counting<'_> {
             let all = Vec::from_iter(letters.iter());
             for page in all.chunks(PAGE) {
                 tokio::task::yield_now().await;
-                let marks = marks.lock();
                 let marked = page.iter().filter(|(_, offset)| marks.has(key, *offset));
                 marked.for_each(|letter| letters.set(*letter, false));
             }
@@ -202,7 +201,7 @@ impl Counting<'_> {
                 let kind = if source == Source::Results && self.is_only_topic {
                     let tag = tags.iter().find(|(hash, _)| *hash == entry.tag_hash);
                     tag.map(|(_, state)| (self.topic.id, *state))
-                } else if state.redrive_marks.0.lock().has(key, entry.offset) {
+                } else if state.redrive_marks.has(key, entry.offset) {
                     None
                 } else if bytes < QUERY_BYTES_MAX {
                     bytes += READ_BYTES_MIN.max(entry.len as usize);

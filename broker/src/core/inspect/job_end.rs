@@ -12,11 +12,11 @@ use waybill_store::QueueKey;
 
 use super::Inspector;
 use super::job_status::{peek_property, property};
+use crate::core::ends::keeps_results;
 use crate::core::ledger::DeliveryRef;
 use crate::core::settle::ends::unreported_failure;
 use crate::core::settle::origin;
 use crate::core::settle::results::key_of_id;
-use crate::core::state::notes::keeps_results;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::end::JobEnd;
@@ -182,8 +182,7 @@ impl Inspector {
         let mut found = self.named(&name, search.name).await?.matches;
         found.retain(|Match { queue, entry, .. }| {
             let key = QueueKey { topic: topic.id, queue: *queue };
-            let marks = self.state.redrive_marks.0.lock();
-            !marks.has(key, entry.offset) || marks.is_dismissed(key, entry.offset)
+            !self.state.redrive_marks.is_undone(key, entry.offset)
         });
         Ok(found.iter().find_map(|it| {
             let end = self.letter_status(search.group, it).filter(|end| search.wants(end))?;

@@ -10,9 +10,9 @@ use waybill_store::{Location, Lookup, StoreError};
 
 use super::Inspector;
 use super::lease_page::job_state;
+use crate::core::ends::Job;
 use crate::core::state::filter::Filter;
 use crate::core::state::job_message::is_job_of;
-use crate::core::state::notes::Job;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 

@@ -11,11 +11,11 @@ use waybill_store::{Keyspace, Location, ParkedMessage, QueueKey, StoreError};
 use super::Inspector;
 use super::lease_page::job_state;
 use crate::core::append::delay::deliver::readable;
+use crate::core::ends::keeps_results;
 use crate::core::ledger::Lease;
 use crate::core::ledger::census::RowKind;
 use crate::core::state::filter::tag_hash;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::keeps_results;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 
@@ -103,9 +103,7 @@ impl Scan<'_> {
                         == Some(state)
                 }
                 Source::Notes => true,
-                Source::DeadLetters => {
-                    !inspector.state.redrive_marks.0.lock().has(key, entry.offset)
-                }
+                Source::DeadLetters => !inspector.state.redrive_marks.has(key, entry.offset),
                 Source::Results => entry.tag_hash == tag_hash(Some(state.word())),
             }
     }

@@ -56,7 +56,7 @@ impl Manager {
             // Keep all three locks until the topic has left the catalog, so that check and deletion
             // are atomic.
             let transactions = only_empty.then(|| self.append.transactions.lock());
-            let mut redriven = self.state.redrive_marks.0.lock();
+            let mut redriven = self.state.redrive_marks.edit();
             let counters = if only_empty { self.counters_of(&topic) } else { Vec::new() };
             let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
             if let Some(transactions) = &transactions {

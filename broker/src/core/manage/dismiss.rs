@@ -41,7 +41,7 @@ impl Manager {
         self.state.store.admit(Admit::State)?;
         let commit = {
             let key = |queue| QueueKey { topic: dead.id, queue };
-            let mut marks = self.state.redrive_marks.0.lock();
+            let mut marks = self.state.redrive_marks.edit();
             // A redrive or a late ack may have come first.
             page.letters.retain(|letter| !marks.has(key(letter.queue_id), letter.offset));
             let mut by_queue: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
@@ -66,8 +66,7 @@ impl Manager {
 
     /// Skips dead letters that were dealt with, so that a list soon gets past a large redrive.
     fn skip_marked(&self, key: QueueKey, from: u64) -> u64 {
-        let (marks, end) = (self.state.redrive_marks.0.lock(), from.saturating_add(SKIPPED_MAX));
-        (from..end).find(|offset| !marks.has(key, *offset)).unwrap_or(end)
+        self.state.redrive_marks.first_open(key, from..from.saturating_add(SKIPPED_MAX))
     }
 
     /// Collects the selected dead letters. Returns the position at which a limit ended the scan.
@@ -96,7 +95,7 @@ impl Manager {
                     (at, scanned) = (entry.offset + 1, scanned + 1);
                     let is_late =
                         selection.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if is_late || self.state.redrive_marks.0.lock().has(key, entry.offset) {
+                    if is_late || self.state.redrive_marks.has(key, entry.offset) {
                         continue;
                     }
                     let payload = self.state.search_body(entry.position, &mut bytes).await?;

@@ -22,11 +22,10 @@ use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::deduplication::{Digest, retake_key};
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
+use crate::core::ends::{Job, LetterTable};
 use crate::core::inspect::job_filter::Conditions;
 use crate::core::settle::origin;
-use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
-use crate::core::state::redrive_marks::MarkTable;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -159,7 +158,7 @@ impl Manager {
         let (commit, arrivals) = {
             // Keep the lock until the batch is submitted, so that two redrives cannot move the same
             // message.
-            let mut marks = self.state.redrive_marks.0.lock();
+            let mut marks = self.state.redrive_marks.edit();
             ready.retain(|RedriveCandidate { letter, .. }| {
                 !marks.has(QueueKey { topic: dead.id, queue: letter.queue_id }, letter.offset)
             });
@@ -214,7 +213,7 @@ impl Manager {
                     answer.looked_at += 1;
                     let too_young =
                         redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if too_young || self.state.redrive_marks.0.lock().has(key, entry.offset) {
+                    if too_young || self.state.redrive_marks.has(key, entry.offset) {
                         continue;
                     }
                     let payload = match self.state.store.read(entry.position) {
@@ -313,7 +312,7 @@ impl Manager {
         group: u32,
         ready: Vec<RedriveCandidate>,
         dead: &TopicInfo,
-        marks: &mut MarkTable,
+        marks: &mut LetterTable,
         answer: &mut RedriveAnswer,
     ) -> (Commit, BTreeSet<(u32, u32)>) {
         let now = self.state.date();

@@ -6,7 +6,7 @@ use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::remoting::SelectedJobs;
 use waybill_store::Location;
 
-use crate::core::state::notes::Job;
+use crate::core::ends::Job;
 
 /// The messages or rows that one request looks at.
 pub(super) const PAGE_MAX: usize = 1_024;

@@ -25,7 +25,7 @@ impl Retainer {
         for queue in 0..queues(topic) {
             let key = QueueKey { topic: topic.id, queue };
             let (min, next) = self.state.store.bounds(key);
-            let open = self.state.redrive_marks.0.lock().first_open(key, min..next);
+            let open = self.state.redrive_marks.first_open(key, min..next);
             let from = &mut pins.entry(key).or_default().from;
             *from = Some(from.map_or(open, |from| from.min(open)));
         }

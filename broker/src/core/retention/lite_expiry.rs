@@ -7,12 +7,12 @@ use tracing::info;
 use waybill_protocol::lite::{LiteGroup, expiration_minutes};
 
 use super::Retainer;
+use crate::core::ends::keeps_results;
 use crate::core::ledger::LITE_QUEUE;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::heads::{lite_queue, set_count};
 use crate::core::state::lite::is_bound;
 use crate::core::state::lite::readers::{Client, Name};
-use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::lite::{self as rows, Head};

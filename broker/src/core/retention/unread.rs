@@ -77,11 +77,9 @@ impl Retainer {
                 return Ok(Vec::new());
             }
             // Redriven and dismissed dead letters are no loss.
-            let marks = self.state.redrive_marks.0.lock();
             let open = |&(queue, low, end): &(u32, u64, u64)| {
                 let key = QueueKey { topic: topic.id, queue };
-                let marked = marks.count(key, low).saturating_sub(marks.count(key, end));
-                end.saturating_sub(low).saturating_sub(marked)
+                self.state.redrive_marks.count_open(key, low..end)
             };
             let messages = spans.iter().map(open).sum();
             return Ok(vec![unread(name.strip_prefix(DLQ_PREFIX).unwrap_or_default(), messages)]);

@@ -6,9 +6,10 @@ use waybill_store::Batch;
 
 use super::Settler;
 use super::apply::Edit;
+use crate::core::ends::Job;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, Ledger};
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::{Job, TimeLimit};
+use crate::core::state::notes::TimeLimit;
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
 
 impl Settler {

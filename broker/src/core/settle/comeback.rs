@@ -254,7 +254,7 @@ impl Settler {
         note.late_pops.retain(|pop| *pop != before.pop_time_ms);
         note.error.take_if(|error| error.starts_with(NO_ATTEMPT_LEFT));
 
-        let mut marks = state.redrive_marks.0.lock();
+        let mut marks = state.redrive_marks.edit();
         if marks.has(letters, letter) {
             return;
         }

@@ -5,9 +5,9 @@ use waybill_store::Batch;
 
 use super::Settler;
 use super::results::JobResult;
+use crate::core::ends::MarkEvent;
 use crate::core::ledger::DeliveryRef;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::MarkEvent;
 use crate::error::BrokerError;
 use crate::rows::end::JobEnd;
 
@@ -60,7 +60,7 @@ impl Settler {
             let Some(ledger) = of.open_ledger() else { return Ok(()) };
             let is_replayed = state.is_unfinished(of, &ledger, queue, offset);
             let mut writer = state.catalog.writer();
-            let mut marks = state.redrive_marks.0.lock();
+            let mut marks = state.redrive_marks.edit();
             if is_replayed || marks.has(letters, letter) {
                 None
             } else {

@@ -1,6 +1,6 @@
 //! Every end or change of a lease that a consumer, an administrator or a timer asks for.
 //!
-//! It may use `append`, `state` and `ledger`, and delivers nothing.
+//! It may use `append`, `state`, `ends` and `ledger`, and delivers nothing.
 //!
 //! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::job::Report;
 
+use crate::core::ends::Job;
 use crate::core::ledger::{AckOutcome, ChangeOutcome, DeliveryRef, LeaseChange};
 use crate::core::state::candidates::LogCandidates;
-use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
 
 /// The end or change of a lease.

@@ -13,9 +13,9 @@ use waybill_protocol::topic::MessageType;
 
 use super::Settler;
 use crate::core::append::send::{EncodedMessage, encode};
+use crate::core::ends::keeps_results;
 use crate::core::state::create::topic_config;
 use crate::core::state::job_message::add_if_it_fits;
-use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
 use crate::rows::cancellations::{CANCELLATION, key_text};
 use crate::rows::group::GroupInfo;

@@ -16,8 +16,8 @@ use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
 use super::job_message::is_job_of;
 use super::journal::EndCause;
-use super::notes::{Job, JobNotes};
 use super::queues::queues;
+use crate::core::ends::{Job, JobNotes};
 use crate::core::ledger::{
     Arrival, Ending, Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict,
 };

@@ -16,8 +16,8 @@ use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub use super::attributes::{apply_attributes, message_type, reserved_hours};
-use super::notes::keeps_results;
 pub use super::validate::QUEUES_MAX;
+use crate::core::ends::keeps_results;
 pub use waybill_protocol::topic::MESSAGE_TYPE;
 
 use super::validate;

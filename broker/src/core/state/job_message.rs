@@ -9,8 +9,8 @@ use waybill_protocol::message::{
 };
 
 use super::State;
-use super::notes::Job;
 use super::positions::Match;
+use crate::core::ends::Job;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{QueueKey, ReadAhead, StoreError};

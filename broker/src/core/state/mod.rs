@@ -1,6 +1,6 @@
 //! The tables that all layers share, creation on first use, and reading the log.
 //!
-//! It may use only `ledger`. It stores no message, and starts or ends no lease.
+//! It may use only `ends` and `ledger`. It stores no message, and starts or ends no lease.
 //!
 //! - `catalog`, `attributes`, `validate`: the settings of topics and groups
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
@@ -12,7 +12,7 @@
 //! - `pools`: the Deployments in which they run
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
-//! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
+//! - `notes`, `undue`, `journal`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
 
@@ -48,7 +48,6 @@ pub(crate) mod positions;
 pub(crate) mod queues;
 pub(crate) mod readmission;
 pub(crate) mod record;
-pub(crate) mod redrive_marks;
 mod retry_backlog;
 pub(crate) mod sessions;
 pub(crate) mod subscriptions;
@@ -69,6 +68,7 @@ use waybill_ops::clock::Clock;
 use waybill_protocol::topic::perm;
 
 use crate::config::{BrokerConfig, EffectiveConfig};
+use crate::core::ends::{AllNotes, RedriveMarks};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
 use crate::rows::lease::CHANGE_BYTES_MAX;
@@ -82,10 +82,8 @@ use journal::Journal;
 use lease_clock::LeaseClock;
 use limit_waiters::LimitWaiters;
 use members::MemberTable;
-use notes::AllNotes;
 use outages::Outages;
 use queues::TopicQueues;
-use redrive_marks::RedriveMarks;
 use subscriptions::Subscriptions;
 use suspects::Suspects;
 use waybill_store::Store;

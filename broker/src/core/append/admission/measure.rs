@@ -187,7 +187,7 @@ impl Scanner<'_> {
             let Some(letters) = letters else { continue };
             let key = QueueKey { topic: letters.id, queue: 0 };
             let (min, end) = state.store.bounds(key);
-            let first = state.redrive_marks.0.lock().first_open(key, min..end);
+            let first = state.redrive_marks.first_open(key, min..end);
             self.reads += first - min;
             bytes += self.sum(key, first..end, |_| true).await?.bytes;
         }

@@ -297,7 +297,7 @@ impl<'a> Transfer<'a> {
                 break;
             }
             end = Some(entry.offset + 1);
-            if !manager.state.redrive_marks.0.lock().has(key, entry.offset) {
+            if !manager.state.redrive_marks.has(key, entry.offset) {
                 let payload = self.read(entry.position).await?;
                 let payload =
                     if finished.is_some() { payload.and_then(for_no_group) } else { payload };

@@ -5,7 +5,7 @@
 
 use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
 
-use super::{Job, JobNotes};
+use crate::core::ends::{Job, JobNotes};
 use crate::core::state::State;
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::end::{ENDS, ENDS_END, JobEnd};

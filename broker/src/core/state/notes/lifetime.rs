@@ -2,13 +2,11 @@
 
 use std::collections::HashSet;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use waybill_protocol::message::properties;
 
-use super::{Job, JobNotes};
+use crate::core::ends::{Job, JobNotes, NOTE_BYTES_MAX};
 use crate::core::ledger::{DeliveryRef, Ledger, MessageReader};
 use crate::core::state::State;
 use crate::core::state::candidates::LogCandidates;
@@ -87,7 +85,7 @@ impl State {
             }
         }
         if matters {
-            self.notes.open(group, queue.topic).lock_for_use().index((queue.queue, offset), note);
+            self.notes.open(group, queue.topic).restore((queue.queue, offset), note);
         }
         matters
     }
@@ -136,7 +134,7 @@ impl State {
 
     /// Removes the notes whose leases a reset has dropped. Cancellations stay.
     pub(in crate::core) fn forget_reset_notes(&self, of: &GroupTopic, ledger: &Ledger) {
-        let jobs: Vec<Job> = of.notes.table.lock().noted.iter().collect();
+        let jobs: Vec<Job> = of.notes.noted_jobs().iter().collect();
         for jobs in jobs.chunks(PAGE) {
             self.forget_among(&of.notes, jobs, |job| self.matters(&of.notes, Some(ledger), job));
         }
@@ -144,11 +142,7 @@ impl State {
 
     /// Removes the notes that no longer matter.
     pub(crate) async fn forget_notes(&self) {
-        let all: Vec<_> = {
-            let mut by_ledger = self.notes.by_ledger.write();
-            by_ledger.retain(|_, notes| Arc::strong_count(notes) > 1 || notes.has_rows());
-            by_ledger.values().filter(|notes| notes.is_used()).cloned().collect()
-        };
+        let all = self.notes.prune();
         if all.is_empty() {
             return;
         }
@@ -188,13 +182,9 @@ impl State {
 
     /// Returns the jobs with notes, except the skipped ones that are still stored.
     fn doubtful_jobs(&self, notes: &JobNotes, exists: bool) -> Vec<Job> {
-        let (noted, skipped) = {
-            let table = notes.table.lock();
-            (table.noted.clone(), table.skipped.clone())
-        };
         let mut stored_queue = None;
-        let mut jobs: Vec<Job> = noted.iter().collect();
-        for job @ (queue, offset) in skipped.iter() {
+        let mut jobs: Vec<Job> = notes.noted_jobs().iter().collect();
+        for job @ (queue, offset) in notes.skipped_jobs().iter() {
             let is_queued = || offset >= self.store.bounds(notes.key(job).queue).0;
             if stored_queue == Some(queue) || (exists && is_queued()) {
                 stored_queue = Some(queue);
@@ -229,7 +219,7 @@ impl State {
     }
 
     fn forget_among(&self, notes: &JobNotes, jobs: &[Job], matters: impl Fn(Job) -> bool) {
-        for jobs in jobs.chunks((self.payload_bytes_max() / super::NOTE_BYTES_MAX).max(1)) {
+        for jobs in jobs.chunks((self.payload_bytes_max() / NOTE_BYTES_MAX).max(1)) {
             let mut batch = Batch::new();
             for job in jobs.iter().filter(|job| !matters(**job)) {
                 self.keep_skipped_attempts(notes, *job, &mut batch);
@@ -238,30 +228,5 @@ impl State {
             // No need to wait: a failed commit fails the whole store.
             drop(self.submit_if_changed(batch));
         }
-    }
-}
-
-impl JobNotes {
-    fn has_rows(&self) -> bool {
-        let has_marks = !self.marks.lock().is_empty();
-        let table = self.table.lock();
-        has_marks || !table.noted.is_empty() || !table.skipped.is_empty()
-    }
-
-    /// Drops what is only in memory and of no more use. Returns [`JobNotes::writes`].
-    fn shrink(&self, ledger: Option<&Ledger>) -> u64 {
-        let mut table = self.table.lock();
-        table.watchers.retain(|_, signal| Arc::strong_count(signal) > 1);
-        table.progress.retain(|&(queue, offset), last| {
-            let lease = ledger.and_then(|ledger| ledger.get(queue, offset));
-            lease.is_some_and(|lease| lease.pop_time_ms == last.pop_time_ms && !lease.is_released())
-        });
-        let is_empty = table.noted.is_empty()
-            && table.skipped.is_empty()
-            && table.progress.is_empty()
-            && table.watchers.is_empty();
-        let is_used = !is_empty || self.keeps_results() || self.has_tokens();
-        self.is_used.store(is_used, Ordering::Relaxed);
-        table.writes
     }
 }

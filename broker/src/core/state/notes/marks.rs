@@ -1,81 +1,23 @@
-//! Records the successes and skips of a group with results, for as long as their messages last.
-//!
-//! Marks change under the lock of their ledger. They count only once the group is past the job, so
-//! a skip may enter the log ahead of the batch that moves the group.
+//! Tells the marks of a group with results which offsets it skips or replays.
 
 use std::ops::Range;
 
-use waybill_protocol::message::{peek_properties, properties};
-use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
+use waybill_store::{Admit, QueueKey, StoreError};
 
-use super::mark_table::{MarkEvent, Marks};
-use super::{Job, JobNotes};
+use crate::core::ends::{Job, JobNotes};
 use crate::core::ledger::{Ledger, LedgerChange};
 use crate::core::state::State;
 use crate::core::state::group_topic::GroupTopic;
-use crate::rows::mark::{self, MARKS, MARKS_END, Run, RunStart, Scope};
+use crate::rows::mark::{MARKS, MARKS_END, Scope};
 
-/// Rows that are read or examined at a time.
+/// Rows that are read at a time.
 const PAGE: usize = 256;
-
-impl JobNotes {
-    /// Returns the marks of a job whose message is `payload`.
-    pub(in crate::core) fn marks(&self, (queue, offset): Job, payload: &[u8]) -> Marks {
-        let raw = peek_properties(payload).unwrap_or_default();
-        let table = self.marks.lock();
-        let mut marks = table.get(Scope::queue(queue), offset);
-        if let Some(name) = properties::get(raw, properties::LITE_TOPIC) {
-            marks.was_skipped |= table.get(Scope::lite_topic(queue, name), offset).was_skipped;
-        }
-        marks
-    }
-
-    /// Changes the marks of a job in the batch that ends it.
-    pub(in crate::core) fn mark(&self, event: MarkEvent, (queue, offset): Job, batch: &mut Batch) {
-        let mut table = self.marks.lock();
-        if event == MarkEvent::Success || !table.is_empty() {
-            table.apply(event, Scope::queue(queue), offset..offset + 1);
-            self.record_marks(&table.take_changes(), batch);
-        }
-    }
-
-    /// Marks jobs in the batch that ends them. Neighbours share their rows.
-    pub(in crate::core) fn mark_succeeded(&self, jobs: &mut [Job], batch: &mut Batch) {
-        if jobs.is_empty() {
-            return;
-        }
-        jobs.sort_unstable();
-        let mut table = self.marks.lock();
-        for (scope, offsets) in ranges(jobs) {
-            table.apply(MarkEvent::Success, scope, offsets);
-        }
-        self.record_marks(&table.take_changes(), batch);
-    }
-
-    fn record_marks(&self, changes: &[(RunStart, Option<Run>)], batch: &mut Batch) {
-        for (start, run) in changes {
-            let key = mark::key(self.group, self.topic, *start);
-            match run {
-                Some(run) => batch.put(Keyspace::Meta, &key, &mark::value(*run)),
-                None => batch.delete(Keyspace::Meta, &key),
-            }
-        }
-    }
-}
-
-/// Joins the jobs that follow each other in a queue.
-fn ranges(jobs: &[Job]) -> impl Iterator<Item = (Scope, Range<u64>)> {
-    jobs.chunk_by(|(queue, offset), next| (*queue, offset + 1) == *next).filter_map(|neighbours| {
-        let &(queue, first) = neighbours.first()?;
-        Some((Scope::queue(queue), first..first + neighbours.len() as u64))
-    })
-}
 
 impl State {
     /// Records that a group passes these offsets without a worker's outcome.
     pub(in crate::core) fn mark_skipped(&self, of: &GroupTopic, scope: Scope, offsets: Range<u64>) {
         if of.notes.keeps_results() {
-            of.notes.marks.lock().apply(MarkEvent::Skip, scope, offsets);
+            of.notes.skip(scope, offsets);
             self.submit_marks(&of.notes);
         }
     }
@@ -86,9 +28,7 @@ impl State {
         if !of.notes.keeps_results() {
             return;
         }
-        for (scope, offsets) in ranges(jobs) {
-            of.notes.marks.lock().apply(MarkEvent::Skip, scope, offsets);
-        }
+        of.notes.skip_each(jobs);
         self.submit_marks(&of.notes);
     }
 
@@ -126,41 +66,40 @@ impl State {
 
     /// Withdraws the skips from `first` on, whose jobs are unfinished again.
     pub(in crate::core) fn mark_replayed(&self, of: &GroupTopic, scope: Scope, first: u64) {
-        of.notes.marks.lock().apply(MarkEvent::Replay, scope, first..u64::MAX);
+        of.notes.replay(scope, first);
         self.submit_marks(&of.notes);
     }
 
     fn submit_marks(&self, notes: &JobNotes) {
-        let changes = notes.marks.lock().take_changes();
-        for part in changes.chunks(self.rows_at_once()) {
-            let mut batch = Batch::new();
-            notes.record_marks(part, &mut batch);
-            self.store.submit_lazily(batch);
-        }
+        notes.submit_marks(&self.store, self.rows_at_once());
     }
 
     pub(in crate::core) fn restore_marks(&self) -> Result<(), StoreError> {
         self.for_each_page(MARKS..MARKS_END, PAGE, |page| {
             for (key, value) in page {
-                if let Some((group, topic, start, run)) = mark::read(key, value) {
-                    self.notes.open(group, topic).marks.lock().restore(start, run);
-                }
+                self.notes.restore_marks(key, value);
             }
         })
     }
 
     /// Removes the runs whose messages or group are gone.
     pub(crate) async fn forget_marks(&self) -> Result<(), StoreError> {
-        let mut all: Vec<_> = self.notes.by_ledger.read().values().cloned().collect();
-        all.retain(|notes| !notes.marks.lock().is_empty());
+        let all = self.notes.with_marks();
         let groups = self.catalog.groups();
         for notes in all {
             let exists = groups.iter().any(|group| group.id == notes.group)
                 && self.catalog.topic_by_id(notes.topic).is_some();
+            let has_messages = |queue: QueueKey, offsets: Range<u64>| -> Result<bool, StoreError> {
+                if !exists {
+                    return Ok(false);
+                }
+                let first = self.entry(queue, offsets.start)?;
+                Ok(first.is_some_and(|entry| entry.offset < offsets.end))
+            };
             let mut next = Some((Scope::queue(0), 0));
             while let Some(from) = next.filter(|_| self.store.admit(Admit::State).is_ok()) {
                 next = self.with_ledger(&notes, |_| {
-                    let next = self.forget_runs(&notes, exists, from);
+                    let next = notes.forget_runs(&self.store, from, has_messages);
                     self.submit_marks(&notes);
                     next
                 })?;
@@ -168,29 +107,5 @@ impl State {
             }
         }
         Ok(())
-    }
-
-    /// Examines one page of runs, and returns the start of the next.
-    fn forget_runs(
-        &self,
-        notes: &JobNotes,
-        exists: bool,
-        mut from: RunStart,
-    ) -> Result<Option<RunStart>, StoreError> {
-        for _ in 0..PAGE {
-            let run = notes.marks.lock().next_run(from);
-            let Some((start @ (scope, first), offsets)) = run else { return Ok(None) };
-            let queue = QueueKey { topic: notes.topic, queue: scope.queue };
-            from = (scope, first + 1);
-            if !exists
-                || self.entry(queue, offsets.start)?.is_none_or(|it| it.offset >= offsets.end)
-            {
-                notes.marks.lock().remove(start);
-            } else if offsets.start >= self.store.bounds(queue).0 {
-                // The later messages are stored too.
-                from = (scope, u64::MAX);
-            }
-        }
-        Ok(Some(from))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::BrokerError;
 use crate::rows::redriven::{BLOCK, BYTES, Bits, bit_of, byte_of, dismissed, key, read_key};
@@ -14,18 +14,18 @@ type Blocks = BTreeMap<(u32, u64), Bits>;
 
 /// The redrive marks of a broker, behind their lock.
 #[derive(Debug, Default)]
-pub(in crate::core) struct RedriveMarks(pub(in crate::core) Mutex<MarkTable>);
+pub(in crate::core) struct RedriveMarks(Mutex<LetterTable>);
 
-/// Removes a deleted group's series.
+/// One bit for each dead letter that was redriven, dismissed or withdrawn.
 #[derive(Debug, Default)]
-pub(in crate::core) struct MarkTable {
+pub(in crate::core) struct LetterTable {
     topics: HashMap<u32, Blocks>,
 }
 
 impl RedriveMarks {
     /// Loads the marks of existing topics and deletes all other rows.
     pub(in crate::core) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
-        let (mut marks, mut gone) = (MarkTable::default(), Vec::new());
+        let (mut marks, mut gone) = (LetterTable::default(), Vec::new());
         for (key, value) in store.scan(Keyspace::Redriven, &[])? {
             match (read_key(&key), Bits::try_from(value.as_ref())) {
                 (Some((queue, block)), Ok(bits)) if topics.contains(&queue.topic) => {
@@ -37,10 +37,48 @@ impl RedriveMarks {
         store.clean_up(Keyspace::Redriven, gone);
         Ok(Self(Mutex::new(marks)))
     }
+
+    /// Locks the marks for a change, whose batch must be submitted under this lock.
+    pub(in crate::core) fn edit(&self) -> MutexGuard<'_, LetterTable> {
+        self.0.lock()
+    }
+
+    /// Returns whether the dead letter at `offset` was redriven, dismissed or withdrawn.
+    pub(in crate::core) fn has(&self, queue: QueueKey, offset: u64) -> bool {
+        self.0.lock().has(queue, offset)
+    }
+
+    pub(in crate::core) fn is_dismissed(&self, queue: QueueKey, offset: u64) -> bool {
+        self.has(dismissed(queue), offset)
+    }
+
+    /// Returns whether a dead letter is no end any more, because it was redriven or withdrawn.
+    pub(in crate::core) fn is_undone(&self, queue: QueueKey, offset: u64) -> bool {
+        let table = self.0.lock();
+        table.has(queue, offset) && !table.has(dismissed(queue), offset)
+    }
+
+    /// Returns the first of `offsets` that has no mark, or their end.
+    pub(in crate::core) fn first_open(&self, queue: QueueKey, mut offsets: Range<u64>) -> u64 {
+        let table = self.0.lock();
+        offsets.find(|offset| !table.has(queue, *offset)).unwrap_or(offsets.end)
+    }
+
+    /// Returns the number of marked dead letters at or after `min`.
+    pub(in crate::core) fn count(&self, queue: QueueKey, min: u64) -> u64 {
+        self.0.lock().count(queue, min)
+    }
+
+    /// Returns the number of dead letters among `offsets` that have no mark.
+    pub(in crate::core) fn count_open(&self, queue: QueueKey, offsets: Range<u64>) -> u64 {
+        let table = self.0.lock();
+        let later = table.count(queue, offsets.end);
+        let marked = table.count(queue, offsets.start).saturating_sub(later);
+        offsets.end.saturating_sub(offsets.start).saturating_sub(marked)
+    }
 }
 
-impl MarkTable {
-    /// Returns whether the dead letter at `offset` was redriven or dismissed.
+impl LetterTable {
     pub(in crate::core) fn has(&self, queue: QueueKey, offset: u64) -> bool {
         let bits = self
             .topics
@@ -51,13 +89,7 @@ impl MarkTable {
         })
     }
 
-    /// Returns the first of `offsets` that has no mark, or their end.
-    pub(in crate::core) fn first_open(&self, queue: QueueKey, mut offsets: Range<u64>) -> u64 {
-        offsets.find(|offset| !self.has(queue, *offset)).unwrap_or(offsets.end)
-    }
-
-    /// Returns the number of marked dead letters at or after `min`.
-    pub(in crate::core) fn count(&self, queue: QueueKey, min: u64) -> u64 {
+    fn count(&self, queue: QueueKey, min: u64) -> u64 {
         let Some(blocks) = self.topics.get(&queue.topic) else { return 0 };
         let all = blocks.range((queue.queue, min / BLOCK)..=(queue.queue, u64::MAX));
         let ones: u64 = all
@@ -109,10 +141,6 @@ impl MarkTable {
         self.mark(dismissed(queue), min, offsets, batch);
     }
 
-    pub(in crate::core) fn is_dismissed(&self, queue: QueueKey, offset: u64) -> bool {
-        self.has(dismissed(queue), offset)
-    }
-
     /// Forgets a topic.
     pub(in crate::core) fn forget(&mut self, topic: u32, batch: &mut Batch) {
         for ((queue, block), _) in self.topics.remove(&topic).unwrap_or_default() {
@@ -133,7 +161,7 @@ mod tests {
         #[test]
         fn marks_are_a_set(offsets in proptest::collection::vec(0_u64..5_000, 0..60), min in 0_u64..5_000) {
             let queue = QueueKey { topic: 7, queue: 3 };
-            let (mut marks, mut batch) = (MarkTable::default(), Batch::new());
+            let (mut marks, mut batch) = (LetterTable::default(), Batch::new());
             for some in offsets.chunks(5) {
                 marks.mark(queue, 0, some, &mut batch);
             }
