@@ -10,6 +10,8 @@ folder shares, such as a struct whose fields and methods come from the files bes
 of an item that an enclosing `mod.rs` itself defines is therefore no step of a circle. Every other
 import is one, and leads to the file that defines the item. A method call is no import: across
 folders it needs a field of the other folder's struct, whose type is imported.
+
+The records of a job's end mean something only together, so only `core/ends/` and `rows/` name them.
 """
 
 import graphlib
@@ -49,6 +51,10 @@ CORE_HOMES: Homes = {
     "JobNotes": ("core/ends/",),
     "Ledger": ("core/ledger/",),
 }
+END_HOMES = ("core/ends/", "rows/")
+END_NAMES = re.compile(
+    r"\b(JobEnd|MarkEvent|MarkTable|put_off_pops|late_pops|withdrawn_pop|earlier_pops|REPORTED)\b"
+)
 IMPL = re.compile(r"^[ \t]*impl\b[^{;]*?([\w:]+)\s*(?:\bwhere\b[^{]*)?\{", re.MULTILINE)
 
 SIDECAR_ROWS: Rows = [
@@ -126,6 +132,16 @@ def misplaced_impls(crate: Crate, root: RustPath, all_homes: Homes) -> Iterator[
                 yield f"{file}:{line}: impl {path[-1]} belongs in {' or '.join(homes)}"
 
 
+def stray_end_records(crate: Crate) -> Iterator[str]:
+    """Reports the records of a job's end wherever they are named away from home."""
+    for file, code in crate.code.items():
+        if file.startswith(END_HOMES):
+            continue
+        for match in END_NAMES.finditer(code):
+            line = code.count("\n", 0, match.start()) + 1
+            yield f"{file}:{line}: {match[1]} belongs in {' or '.join(END_HOMES)}"
+
+
 def circles(crate: Crate, folder: str = "") -> Iterator[str]:
     """Reports files in `folder` that import each other in a circle."""
     graph: dict[str, list[str]] = {file: [] for file in crate.code if file.startswith(folder)}
@@ -164,6 +180,7 @@ def broker_problems(crate: Crate) -> list[str]:
         *against_rows(crate, CORE, CORE_ROWS),
         *above_rows(crate, CORE, CORE_ROWS, (*CORE_FILES, "broker.rs")),
         *misplaced_impls(crate, CORE, CORE_HOMES),
+        *stray_end_records(crate),
         *circles(crate, "core/"),
     ]
 

@@ -89,6 +89,11 @@ class Broker(unittest.TestCase):
     def test_another_type_of_the_same_name_passes(self) -> None:
         self.assertEqual(broker("takeover.rs", "enum State {}\nimpl State {}"), "")
 
+    def test_only_one_folder_names_the_records_of_an_end(self) -> None:
+        text = "fn f(note: Note) { note.late_pops.clear() }"
+        self.assertEqual(broker("core/ends/write.rs", text), "")
+        self.assertIn("late_pops belongs in core/ends/", broker("core/settle/ack.rs", text))
+
     def test_a_circle_fails_also_through_a_re_export(self) -> None:
         for text in ["use super::b::B;", "use super::B;"]:
             with self.subTest(text):

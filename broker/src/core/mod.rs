@@ -36,6 +36,7 @@ pub(crate) use append::deduplication::claims::Claim;
 pub use append::delay::deliver::DeliveryStep;
 pub use append::request::{OutgoingMessage, Send, SendOutcome};
 pub use append::transactions::{EndTransaction, TransactionCheck};
+pub use ends::{Obstacle, Refusal};
 pub use inspect::Inspector;
 pub use inspect::counts::QueueStats;
 pub(crate) use inspect::counts::set_counts;

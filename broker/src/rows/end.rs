@@ -19,7 +19,10 @@ pub(crate) const ENDS: &[u8] = b"end/";
 /// The first key after all ends.
 pub(crate) const ENDS_END: &[u8] = b"end0";
 
-/// The end of a job. Without a state, it was replayed, skipped or transferred, or succeeded late.
+/// The end of a job. Only `core::ends` reads and writes it.
+///
+/// A row without a state makes an earlier failure void: the job was replayed, or its failure was
+/// withdrawn. Such a row also keeps the attempts of a skipped job, or records a transfer.
 ///
 /// `Finished` is a late success in a group without results, after which other workers are too late.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

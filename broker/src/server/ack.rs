@@ -18,7 +18,7 @@ use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
 use crate::core::ledger::outage::SignOfWork;
 use crate::core::ledger::{LeaseChange, LeaseEvent};
-use crate::core::{DeliveryRef, Effect};
+use crate::core::{DeliveryRef, Effect, Obstacle};
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -329,24 +329,31 @@ pub(super) fn handle_ref(
 }
 
 fn acked(effect: &Effect) -> Result<(), BrokerError> {
-    match effect {
-        Effect::Ended | Effect::AlreadyDone => Ok(()),
-        _ => Err(refused(effect)),
+    if matches!(effect, Effect::Ended) || effect.was_settled() {
+        return Ok(());
     }
+    Err(refused(effect))
 }
 
 pub(super) fn refused(effect: &Effect) -> BrokerError {
-    BrokerError::StaleHandle(
-        match effect {
-            Effect::Expired => "the invisible duration is over",
-            Effect::Stale => "the message has since been redelivered",
-            Effect::Ended | Effect::AlreadyDone => "the message is acknowledged",
-            Effect::Unknown | Effect::Changed { .. } => {
-                "the message was never delivered to this group, or a reset has ended its lease"
-            }
-        }
-        .into(),
-    )
+    const OVER: &str = "the invisible duration is over";
+    const REDELIVERED: &str = "the message has since been redelivered";
+    const NO_LEASE: &str =
+        "the message was never delivered to this group, or a reset has ended its lease";
+    let text = match effect {
+        Effect::TooLate(refusal) => match refusal.obstacle {
+            Obstacle::EndOfDelivery => OVER,
+            Obstacle::Redelivery => REDELIVERED,
+            Obstacle::Reset => NO_LEASE,
+            Obstacle::EndOfJob => "too late, the job has already ended",
+            Obstacle::Cancellation => "the job was cancelled or has expired",
+        },
+        Effect::Expired => OVER,
+        Effect::Stale => REDELIVERED,
+        Effect::Ended | Effect::AlreadyDone | Effect::Repeat => "the message is acknowledged",
+        Effect::Unknown | Effect::Changed { .. } => NO_LEASE,
+    };
+    BrokerError::StaleHandle(text.into())
 }
 
 fn failed(error: &BrokerError) -> BatchChangeInvisibleResultEntry {

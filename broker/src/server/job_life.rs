@@ -74,28 +74,17 @@ async fn apply(
     let paced_from = (!allowed.is_zero()).then(Instant::now);
     let ends = reports.iter().filter(|it| it.report.outcome.ends_delivery());
     core.settle.end_session_jobs((group, topic), ends.map(|it| it.delivery));
-    let mut effects = core.settle.report(group, topic, reports).await?;
+    let effects = core.settle.report(group, topic, reports, Some(&*core.inspect)).await?;
     if let Some(began) = paced_from {
         Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
     }
-    for (effect, WorkerReport { delivery, report, .. }) in effects.iter_mut().zip(reports) {
-        // Only the repeat of an accepted outcome succeeds without an effect.
-        if matches!(effect, Ok(Effect::AlreadyDone))
-            && (!report.outcome.ends_delivery()
-                || Box::pin(core.inspect.has_ended_without((group, topic), *delivery)).await?)
-        {
-            *effect = Err(BrokerError::StaleHandle("too late, the job has already ended".into()));
-        }
-    }
-    let answers = effects.into_iter().zip(reports).map(|(effect, said)| match effect? {
+    let answers = effects.into_iter().map(|effect| match effect? {
         Effect::Changed { pop_time_ms, invisible_ms } => Ok(ReportAnswer {
             invisible_time: Some(invisible_ms),
             until: Some(pop_time_ms + invisible_ms + core.state.date_shift()),
             ..ReportAnswer::default()
         }),
-        Effect::Ended | Effect::AlreadyDone if said.report.outcome.ends_delivery() => {
-            Ok(ReportAnswer::default())
-        }
+        Effect::Ended | Effect::Repeat => Ok(ReportAnswer::default()),
         effect => Err(refused(&effect)),
     });
     Ok(answers.collect())

@@ -11,7 +11,7 @@ const BITS: u64 = u128::BITS as u64;
 
 /// An event that changes the marks of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::core) enum MarkEvent {
+pub(super) enum MarkEvent {
     Success,
     /// The job gets a row with its end instead.
     Failure,
@@ -33,9 +33,9 @@ impl MarkEvent {
 
 /// The marks of one job.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::core) struct Marks {
-    pub(in crate::core) has_succeeded: bool,
-    pub(in crate::core) was_skipped: bool,
+pub(super) struct Marks {
+    pub(super) has_succeeded: bool,
+    pub(super) was_skipped: bool,
 }
 
 #[derive(Debug, Default)]

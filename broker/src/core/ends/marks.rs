@@ -27,7 +27,7 @@ impl AllNotes {
 
 impl JobNotes {
     /// Returns the marks of a job whose message is `payload`.
-    pub(in crate::core) fn marks(&self, (queue, offset): Job, payload: &[u8]) -> Marks {
+    pub(super) fn marks(&self, (queue, offset): Job, payload: &[u8]) -> Marks {
         let raw = peek_properties(payload).unwrap_or_default();
         let table = self.marks.lock();
         let mut marks = table.get(Scope::queue(queue), offset);
@@ -37,11 +37,11 @@ impl JobNotes {
         marks
     }
 
-    /// Changes the marks of a job in the batch that ends it.
-    pub(in crate::core) fn mark(&self, event: MarkEvent, (queue, offset): Job, batch: &mut Batch) {
+    /// Removes the marks of a job in the batch that fails it.
+    pub(super) fn unmark(&self, (queue, offset): Job, batch: &mut Batch) {
         let mut table = self.marks.lock();
-        if event == MarkEvent::Success || !table.is_empty() {
-            table.apply(event, Scope::queue(queue), offset..offset + 1);
+        if !table.is_empty() {
+            table.apply(MarkEvent::Failure, Scope::queue(queue), offset..offset + 1);
             self.record_marks(&table.take_changes(), batch);
         }
     }

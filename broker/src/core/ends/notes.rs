@@ -213,11 +213,9 @@ impl JobNotes {
         (table.skipped.count(queue, offsets).saturating_sub(expired), expired)
     }
 
-    /// Returns whether a report has put off this delivery, which later requests must not undo.
-    pub(in crate::core) fn is_put_off(&self, store: &Store, delivery: DeliveryRef) -> bool {
-        let job = (delivery.queue, delivery.offset);
-        let may_be = self.table.lock().put_off.has(job);
-        may_be && self.get(store, job).put_off_pops.contains(&delivery.pop_time_ms)
+    /// Returns whether a job's note has the outcome of any delivery.
+    pub(super) fn has_outcomes(&self, job: Job) -> bool {
+        self.table.lock().put_off.has(job)
     }
 
     /// Returns the most that the end of a job adds to a batch, beside its message of `len` bytes.
@@ -295,18 +293,6 @@ impl JobNotes {
         }
     }
 
-    /// Makes scans skip a job from the lease time `now_ms` on, and drops its other facts.
-    pub(in crate::core) fn mark_cancelled(
-        &self,
-        queue: u32,
-        offset: u64,
-        now_ms: i64,
-        batch: &mut Batch,
-    ) {
-        let note = JobNote { cancelled_ms: Some(now_ms), ..JobNote::default() };
-        self.put((queue, offset), note, batch);
-    }
-
     /// Returns a number for [`Self::settle`], which stands for all notes put so far.
     pub(in crate::core) fn writes(&self) -> u64 {
         self.table.lock().writes
@@ -347,7 +333,7 @@ impl JobNotes {
     }
 
     /// Wakes the callers that wait for a job, and forgets its progress.
-    pub(in crate::core) fn announce_end(&self, job: Job) {
+    pub(super) fn announce_end(&self, job: Job) {
         let mut table = self.table.lock();
         table.progress.remove(&job);
         if let Some(signals) = table.watchers.remove(&job) {

@@ -9,8 +9,7 @@ use waybill_protocol::remoting::JobSelection;
 use waybill_store::{Location, Lookup, StoreError};
 
 use super::Inspector;
-use super::lease_page::job_state;
-use crate::core::ends::Job;
+use crate::core::ends::{self, Job, JobFacts};
 use crate::core::state::filter::Filter;
 use crate::core::state::job_message::is_job_of;
 use crate::error::BrokerError;
@@ -108,7 +107,7 @@ impl Inspector {
     pub(super) fn open_state(&self, group: u32, topic: u32, job: Job) -> Option<JobState> {
         let of = self.state.find_group_topic(group, topic);
         let lease = of.and_then(|of| of.open_ledger()?.get(job.0, job.1).copied());
-        let state = lease.map_or(JobState::Waiting, |lease| job_state(&lease, self.state.now()));
+        let state = ends::state(&JobFacts::unfinished(lease.as_ref()), self.state.now());
         self.is_open(group, topic, job).then_some(state)
     }
 

@@ -9,9 +9,8 @@ use waybill_protocol::names::dlq_topic;
 use waybill_store::{Keyspace, Location, ParkedMessage, QueueKey, StoreError};
 
 use super::Inspector;
-use super::lease_page::job_state;
 use crate::core::append::delay::deliver::readable;
-use crate::core::ends::keeps_results;
+use crate::core::ends::{self, JobFacts, keeps_results};
 use crate::core::ledger::Lease;
 use crate::core::ledger::census::RowKind;
 use crate::core::state::filter::tag_hash;
@@ -170,7 +169,9 @@ impl Scan<'_> {
             if index == ROWS_MAX || offsets.len() == STEP {
                 return Some((offsets, Some(offset)));
             }
-            offsets.extend((job_state(lease, now) == self.state).then_some(offset));
+            if ends::state(&JobFacts::unfinished(Some(lease)), now) == self.state {
+                offsets.push(offset);
+            }
         }
         Some((offsets, None))
     }

@@ -14,7 +14,7 @@ use super::Inspector;
 use super::lookup::time_in_log;
 use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
-use crate::core::ends::{Job, JobSignals};
+use crate::core::ends::{self, End, Job, JobFacts, JobSignals};
 use crate::core::ledger::MessageRef;
 use crate::core::ledger::outage::SidecarLink;
 use crate::core::state::job_message::is_job_of;
@@ -356,11 +356,7 @@ impl Inspector {
         let note = notes.read(&self.state.store, job)?;
         let (now, shift) = (self.state.now(), self.state.date_shift());
         if !is_open {
-            status.state = match notes.is_skipped(queue, offset) {
-                true if note.is_expired => JobState::Expired,
-                true => JobState::Cancelled,
-                false => JobState::Finished,
-            };
+            status.state = ends::state(&JobFacts::passed(End::noted(&note)), now);
             let ended_at = note.cancelled_ms.map(|ms| ms + shift);
             return Ok(Some(JobStatus { ended_at, checkpoint: None, ..status }));
         }
@@ -373,13 +369,12 @@ impl Inspector {
         status.attempts = lease.counted();
         status.started_at = Some(lease.pop_time_ms + shift);
         status.worker = self.state.holders.name(lease.holder).map(|name| name.to_string());
-        if lease.is_leased(now) {
-            status.state = JobState::Running;
+        status.state = ends::state(&JobFacts::unfinished(Some(&lease)), now);
+        if status.state == JobState::Running {
             status.attempts = lease.attempts;
             status.progress = notes.progress(job, lease.pop_time_ms);
-        } else if lease.is_live(now) {
+        } else if status.state == JobState::Retrying {
             let until_ms = lease.deadline_ms() + shift;
-            status.state = JobState::Retrying;
             status.next_at = Some(until_ms);
             status.reason = Some(Blocked::RetryDelay { until_ms });
         }

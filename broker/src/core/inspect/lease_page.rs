@@ -15,6 +15,7 @@ use waybill_protocol::remoting::ChangedBy;
 use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, LeasesQuery};
 
 use super::{Inspector, PAGE_MAX};
+use crate::core::ends::{self, JobFacts};
 use crate::core::ledger::Lease;
 use crate::core::ledger::census::{LeaseOrder, RecountBudget, RowKind, Tally};
 use crate::core::state::group_topic::GroupTopic;
@@ -76,7 +77,8 @@ impl<'a> LeaseSearch<'a> {
 
     fn wants(&self, lease: &Lease) -> bool {
         !lease.is_deferred()
-            && (!self.query.running || job_state(lease, self.now) == JobState::Running)
+            && (!self.query.running
+                || ends::state(&JobFacts::unfinished(Some(lease)), self.now) == JobState::Running)
             && self.holder.is_none_or(|holder| holder == lease.holder)
     }
 
@@ -181,14 +183,6 @@ impl<'a> LeaseSearch<'a> {
             }
         }
         true
-    }
-}
-
-pub(super) fn job_state(lease: &Lease, now: i64) -> JobState {
-    match (lease.is_live(now), lease.is_released()) {
-        (false, _) => JobState::Waiting,
-        (true, false) => JobState::Running,
-        (true, true) => JobState::Retrying,
     }
 }
 

@@ -172,6 +172,12 @@ impl Ledger {
         }
     }
 
+    /// Returns whether the ack of a delivery [may be late](Ledger::allow_late_ack).
+    pub(in crate::core) fn allows_late_ack(&self, delivery: DeliveryRef) -> bool {
+        let late_ack = (delivery.offset, delivery.pop_time_ms);
+        self.queues.get(&delivery.queue).is_some_and(|queue| queue.late_acks.contains(&late_ack))
+    }
+
     /// Acknowledges a delivery that is live, has expired without a redelivery, or
     /// [may be late](Ledger::allow_late_ack).
     pub fn ack(

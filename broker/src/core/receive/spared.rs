@@ -79,7 +79,7 @@ impl Receiver {
                 None if !is_spared && stranded.has_departed => false,
                 // Only a reservation keeps others waiting, and so must be up to date.
                 None if !is_spared && table.letters.contains_key(&job) => true,
-                None => matches!(self.state.job_end(job), Ok(Some(end)) if end.is_open()),
+                None => of.notes.is_end_open(&self.state.store, (job.queue.queue, job.offset)),
             };
             may_return.then_some(EndedJob { job, is_dead_letter: row.is_none(), is_spared })
         });

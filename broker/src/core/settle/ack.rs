@@ -1,9 +1,12 @@
 //! Acks and changes of the invisible duration. One request is one batch in the log.
 
+use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::Settler;
+use super::late_outcomes::LateRequest;
 use super::outcome::{Effect, Effects, Outcome};
+use crate::core::ends::Request;
 use crate::core::ledger::{DeliveryRef, LeaseChange};
 use crate::error::BrokerError;
 use waybill_store::Admit;
@@ -35,9 +38,11 @@ impl Settler {
         self.complete(&group_topic, &mut settlement).await?;
         let rejected = handles.len() - settlement.applied;
         if rejected > 0 {
-            for (handle, effect) in handles.iter().zip(&settlement.effects) {
-                if *effect == Effect::AlreadyDone && group_topic.notes.may_be_late(*handle) {
-                    Box::pin(self.succeed_late(&group_topic, *handle, None)).await?;
+            for (&delivery, effect) in handles.iter().zip(&mut settlement.effects) {
+                if *effect == Effect::AlreadyDone && group_topic.notes.may_be_late(delivery) {
+                    let request = Request::Ack;
+                    let late = LateRequest { delivery, request, body: Bytes::new(), results: None };
+                    *effect = Box::pin(self.settle_late(&group_topic, late)).await?;
                 }
             }
         }

@@ -89,7 +89,8 @@ impl Settler {
         };
         for outcome in outcomes {
             match outcome {
-                Outcome::Done(delivery) if has_notes => effects.push(edit.succeed(delivery, None)),
+                Outcome::Done(delivery) if has_notes => effects.push(edit.ack(delivery)),
+                // Without a note, no delivery has reported or is late, and the lease alone decides.
                 Outcome::Done(delivery) => {
                     effects.push(edit.end(
                         delivery,
@@ -98,8 +99,9 @@ impl Settler {
                     ));
                 }
                 Outcome::Change(change) => {
-                    let late = if has_notes { edit.after_outcome(&change) } else { None };
-                    effects.push(if let Some(late) = late { late } else { edit.change(change) });
+                    let effect =
+                        if has_notes { edit.judge_change(change) } else { edit.change(change) };
+                    effects.push(effect);
                     if change.event == LeaseEvent::Timeout
                         || (edit.has_releases
                             && (has_notes || group_topic.expires.load(Ordering::Relaxed)))
@@ -114,7 +116,7 @@ impl Settler {
                 Outcome::Fail { delivery, position, payload } => {
                     let letter =
                         DeadLetter { payload: payload.clone(), position, ..DeadLetter::default() };
-                    effects.push(edit.fail(delivery, letter));
+                    effects.push(edit.forward(delivery, letter));
                 }
                 Outcome::Report(statement) => effects.push(edit.report(statement)),
                 Outcome::Hold(delivery, handle_ms) => effects.push(edit.hold(delivery, handle_ms)),
@@ -191,7 +193,7 @@ impl Settler {
         } else if self.state.store.has_objects() {
             // The handle may come from a broker that has taken over the log.
             self.state.prove_ownership().await?;
-        } else if settlement.effects.contains(&Effect::AlreadyDone) {
+        } else if settlement.effects.iter().any(Effect::was_settled) {
             // A repeated request writes nothing but reports success, so it waits for the original.
             self.state.store.barrier().await?;
         }

@@ -7,11 +7,12 @@ use waybill_protocol::job::CHECKPOINT;
 use waybill_protocol::message::properties::LITE_TOPIC;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_schedule::{LeaseLimits, Usage};
-use waybill_store::{Admit, Batch, QueueKey};
+use waybill_store::{Admit, Batch};
 
 use super::Settler;
 use super::adoption::OFFER_AGAIN_MS;
 use super::ends::NO_ATTEMPT_LEFT;
+use crate::core::ends::Letter;
 use crate::core::ledger::outage::{Comeback, Reconnect, SignOfWork};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
@@ -19,12 +20,18 @@ use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::readmission::ReturningLease;
 use crate::core::state::record::record_changes;
-use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
 use crate::rows::stranded::StrandedLease;
 
 /// The error of a lease time that was stored as a date.
 const ROUNDING_MS: i64 = 1_000;
+
+/// A failure that the return of its worker may withdraw.
+struct OutageFailure {
+    letter: Letter,
+    /// The job's note at its end.
+    note: JobNote,
+}
 
 impl Settler {
     /// Ends a client's outage, if it has one. Returns its comeback if it had leases.
@@ -171,26 +178,25 @@ impl Settler {
         let row = of.open_ledger().and_then(|ledger| ledger.get(queue.queue, offset).copied());
         match row {
             Some(row) => row.is_stranded_since(&Lease::restore(stranded.lease)),
-            None => self.letter_of_outage(&of, stranded).is_some(),
+            None => self.failure_of_outage(&of, stranded).is_some(),
         }
     }
 
-    /// Returns the note and the dead letter of a job whose last attempt only the outage has ended.
-    fn letter_of_outage(
+    /// Returns the failure of a job whose last attempt only the outage has ended.
+    fn failure_of_outage(
         &self,
         of: &GroupTopic,
         StrandedLease { job, lease, .. }: &StrandedLease,
-    ) -> Option<(JobNote, (QueueKey, u64))> {
+    ) -> Option<OutageFailure> {
         let state = &*self.state;
         if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
             || job.offset < state.floor.bounds(job.queue, &state.store).0
         {
             return None;
         }
-        let end = state.job_end(*job).ok()??;
-        let (letter, last) = (state.open_letter(&end)?, end.note.history.last()?);
-        let is_own = last.pop == lease.pop_time_ms && !last.is_timed_out;
-        (is_own && end.note.late_pops.contains(&last.pop)).then_some((end.note, letter))
+        let records = state.read_end(&of.notes, (job.queue.queue, job.offset), None).ok()?;
+        let letter = records.letter_of_lost_lease(lease.pop_time_ms)?;
+        Some(OutageFailure { letter, note: records.last_note().clone() })
     }
 
     /// Puts a dead letter's job back before its successors, unless one of them may have begun.
@@ -237,38 +243,35 @@ impl Settler {
         stranded: &StrandedLease,
         until_ms: i64,
     ) {
-        let Some((mut note, (letters, letter))) = self.letter_of_outage(of, stranded) else {
+        let Some(OutageFailure { letter, mut note }) = self.failure_of_outage(of, stranded) else {
             return;
         };
         if !self.regain_place(of, ledger, stranded.job, &note) {
             return;
         }
-        let (state, group) = (&*self.state, &of.group_name);
-        let (job, before) =
-            ((stranded.job.queue.queue, stranded.job.offset), Lease::restore(stranded.lease));
-        let mut source = LogCandidates::of_topic(state, letters.topic, group, &Filter::All, 0);
-        note.checkpoint = source.property(letters.queue, letter, CHECKPOINT);
-        note.dead_letter = None;
-        note.withdrawn_pop = Some(before.pop_time_ms);
-        note.history.pop();
-        note.late_pops.retain(|pop| *pop != before.pop_time_ms);
+        let state = &*self.state;
+        let group = &of.group_name;
+        let job = (stranded.job.queue.queue, stranded.job.offset);
+        let before = Lease::restore(stranded.lease);
+        let mut source = LogCandidates::of_topic(state, letter.queue.topic, group, &Filter::All, 0);
+        note.checkpoint = source.property(letter.queue.queue, letter.offset, CHECKPOINT);
         note.error.take_if(|error| error.starts_with(NO_ATTEMPT_LEFT));
+        note.resume(before.pop_time_ms);
 
-        let mut marks = state.redrive_marks.edit();
-        if marks.has(letters, letter) {
+        let mut letters = state.redrive_marks.edit();
+        if letters.has(letter.queue, letter.offset) {
             return;
         }
         let Some(change) = ledger.reinstate(state.now(), job, (before, until_ms)) else { return };
-        for &pop_time_ms in &note.late_pops {
-            ledger.allow_late_ack(DeliveryRef { queue: job.0, offset: job.1, pop_time_ms });
-        }
-        let (changes, mut batch) = ([change], Batch::new());
-        marks.mark(letters, state.store.bounds(letters).0, &[letter], &mut batch);
-        JobEnd::default().put(stranded.job, &mut batch);
+        note.restore_late_acks(job, ledger);
+        let changes = [change];
+        let mut batch = Batch::new();
+        of.notes.withdraw_end(&state.store, job, letter, &mut letters, &mut batch);
         of.notes.put(job, note, &mut batch);
         record_changes(&mut batch, of.group, of.topic, &changes);
         self.note_last_attempts(of, &changes);
         drop(state.store.submit(batch));
-        tracing::info!(group, offset = letter, "a worker's return has withdrawn a dead letter");
+        let offset = letter.offset;
+        tracing::info!(group, offset, "a worker's return has withdrawn a dead letter");
     }
 }

@@ -14,6 +14,7 @@ use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
 use super::Settler;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
+use crate::core::ends::LetterCause;
 use crate::core::ledger::{Lease, LeasedMessage};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::job_message::set_if_it_fits;
@@ -42,33 +43,12 @@ pub(in crate::core) struct DeadLetter {
     pub(in crate::core) result: Bytes,
 }
 
-/// The reason for a [`DeadLetter`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::core) enum LetterCause {
-    /// No attempt is left, by the count of broker or client.
-    #[default]
-    Attempts,
-    FailedForGood,
-    Expired,
-    /// The job ends like an expired one, but no copy is written.
-    ExpiredAndDropped,
-}
-
-impl LetterCause {
-    pub(super) fn state(self) -> JobState {
-        match self {
-            Self::Attempts | Self::FailedForGood => JobState::Failed,
-            Self::Expired | Self::ExpiredAndDropped => JobState::Expired,
-        }
-    }
-
-    /// Returns the value of [`CAUSE`].
-    fn word(self) -> &'static str {
-        match self {
-            Self::Attempts => "",
-            Self::FailedForGood => FAILED_FOR_GOOD,
-            Self::Expired | Self::ExpiredAndDropped => JobState::Expired.word(),
-        }
+/// Returns the value of [`CAUSE`].
+fn word_of(cause: LetterCause) -> &'static str {
+    match cause {
+        LetterCause::Attempts => "",
+        LetterCause::FailedForGood => FAILED_FOR_GOOD,
+        LetterCause::Expired | LetterCause::ExpiredAndDropped => JobState::Expired.word(),
     }
 }
 
@@ -160,7 +140,7 @@ impl Settler {
             properties::set(&mut raw, properties::HOLDER_DEATHS, &letter.deaths.to_string());
         }
         set_if_it_fits(&mut raw, CHECKPOINT, note.checkpoint.as_deref());
-        set_if_it_fits(&mut raw, CAUSE, Some(letter.cause.word()));
+        set_if_it_fits(&mut raw, CAUSE, Some(word_of(letter.cause)));
         set_if_it_fits(&mut raw, properties::LAST_ERROR, note.error.as_deref());
         // If the origin does not fit into the properties, omit it rather than lose the message.
         if raw.len() <= limits::PROPERTIES_BYTES_MAX {

@@ -8,11 +8,13 @@ use waybill_protocol::job::{JobState, results};
 use waybill_protocol::names::dlq_topic;
 
 use super::Settler;
-use super::dead_letters::{DeadLetter, LetterCause, PendingCommit};
+use super::dead_letters::{DeadLetter, PendingCommit};
 use super::outcome::{Effect, ForcedEnd, Outcome};
 use super::results::JobResult;
 use crate::core::append::send::EncodedMessage;
-use crate::core::ends::{Job, MarkEvent, NOTE_BYTES_MAX, keeps_results};
+use crate::core::ends::{
+    Failure, Job, Letter, LetterCause, NOTE_BYTES_MAX, NewEnd, PendingEnd, keeps_results,
+};
 use crate::core::ledger::Ending;
 use crate::core::state::catalog::Writer;
 use crate::core::state::create::topic_config;
@@ -20,8 +22,7 @@ use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
-use crate::rows::end::JobEnd;
-use crate::rows::note::{JobKey, JobNote};
+use crate::rows::note::JobNote;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
 /// The most bytes of messages, notes and results under one lock of a ledger.
@@ -41,7 +42,15 @@ pub(super) struct Ends {
 }
 
 /// A result, or a dead letter with the end that gets its offset.
-type EndMessage = (EncodedMessage, Option<(JobKey, JobEnd)>);
+type EndMessage = (EncodedMessage, Option<Box<PendingEnd>>);
+
+/// What remains to be written of a job that has failed or expired.
+struct ClosedJob {
+    /// Its dead letter, unless it is dropped.
+    message: Option<EndMessage>,
+    /// The note for its result.
+    note: JobNote,
+}
 
 impl Settler {
     /// Durably ends those of the jobs that are unfinished, and returns their number.
@@ -147,39 +156,19 @@ impl Settler {
             self.state.catalog.group(group).is_some_and(|it| keeps_results(&it.config));
         let mut letters = Vec::with_capacity(dead.len());
         for letter in dead {
-            let note = self.close_note(&letter, has_results, &mut rows);
-            let mut explained = note.clone();
-            if letter.cause == LetterCause::Attempts {
-                explained.error.get_or_insert_with(|| unreported_failure(letter.deaths, &note));
-            }
-            let end = letter.job.map(|job| {
-                let (state, attempts) = (Some(letter.cause.state()), letter.attempts);
-                let (ended_at, note) = (self.state.date(), explained.clone());
-                let is_open = !has_results && letter.cause != LetterCause::FailedForGood;
-                let earlier_pops =
-                    letter.lease.filter(|_| is_open).map_or(0..0, |it| it.earlier_pops());
-                (job, JobEnd { state, attempts, ended_at, note, earlier_pops })
-            });
-            if letter.cause != LetterCause::ExpiredAndDropped {
-                letters.extend(self.dead_letter(group, &letter, &note).map(|it| (it, end)));
-            } else if let Some((job, end)) = end.filter(|_| has_results) {
-                end.put(job, &mut rows);
-            }
-            // The worker only seemed to return, and the result of its failure is written already.
+            let ClosedJob { message, note } =
+                self.close_job(group, &letter, has_results, &mut rows);
+            letters.extend(message);
             if letter.cause == LetterCause::Attempts
-                && letter.lease.is_some_and(|it| {
-                    note.withdrawn_pop == Some(it.pop_time_ms)
-                        && note.late_pops.contains(&it.pop_time_ms)
-                })
+                && letter.lease.is_some_and(|lease| note.has_failed_before(lease.pop_time_ms))
             {
                 continue;
             }
             let DeadLetter {
                 payload, position, attempts, cause, result: body, pop_time_ms, ..
             } = letter;
-            let (state, note) = (cause.state(), explained);
             ended.push(JobResult {
-                state,
+                state: cause.state(),
                 payload,
                 position,
                 attempts,
@@ -206,39 +195,53 @@ impl Settler {
         self.append_and_submit(&mut self.state.catalog.writer(), by_topic, rows)
     }
 
-    /// Counts a letter's job as ended. Returns its note, with its last delivery.
-    fn close_note(&self, letter: &DeadLetter, has_results: bool, rows: &mut Batch) -> JobNote {
-        let of = letter.job.and_then(|job| self.state.find_group_topic(job.group, job.queue.topic));
-        let (Some(of), Some(JobKey { queue, offset, .. })) = (of, letter.job) else {
-            return JobNote::default();
-        };
-        let is_expired = letter.cause.state() == JobState::Expired;
-        of.stats.count(if is_expired { Ending::Expired } else { Ending::Dead }, 1);
-        let job = (queue.queue, offset);
-        let mut note = of.notes.get(&self.state.store, job);
-        let mut rest = JobNote { cancelled_ms: note.cancelled_ms, ..JobNote::default() };
-        // Nothing else would tell such a job from one that has succeeded.
-        if letter.cause == LetterCause::ExpiredAndDropped && !has_results {
-            rest.cancelled_ms = Some(self.state.now());
-        }
-        rest.is_expired = is_expired && rest.cancelled_ms.is_some();
-        if let Some(lease) = &letter.lease {
-            self.state.note_unacknowledged(&mut note, lease);
-            if letter.cause == LetterCause::Attempts && !lease.is_released() {
-                self.state.outages.update(|table| table.add_expired(of.notes.key(job), *lease));
+    /// Ends and counts the job of a letter, if it has one, and encodes the letter.
+    fn close_job(
+        &self,
+        group: &str,
+        letter: &DeadLetter,
+        has_result: bool,
+        rows: &mut Batch,
+    ) -> ClosedJob {
+        let state = &*self.state;
+        let DeadLetter { cause, attempts, pop_time_ms, .. } = *letter;
+        let of = letter.job.and_then(|key| state.find_group_topic(key.group, key.queue.topic));
+        let mut note = JobNote::default();
+        if let (Some(of), Some(key)) = (&of, letter.job) {
+            note = of.notes.get(&state.store, (key.queue.queue, key.offset));
+            if let Some(lease) = &letter.lease {
+                state.note_unacknowledged(&mut note, lease);
+                if cause == LetterCause::Attempts && !lease.is_released() {
+                    state.outages.update(|table| table.add_expired(key, *lease));
+                }
             }
         }
-        if let Some(pop_time_ms) = letter.pop_time_ms {
-            note.add_outcome(pop_time_ms);
+        let mut message = None;
+        if cause != LetterCause::ExpiredAndDropped {
+            message = self.dead_letter(group, letter, &note);
         }
-        if letter.cause == LetterCause::FailedForGood || rest.cancelled_ms.is_some() {
-            note.late_pops.clear();
+        // The letter has only a worker's own error. The row and the result always have one.
+        if cause == LetterCause::Attempts && note.error.is_none() {
+            note.error = Some(unreported_failure(letter.deaths, &note));
         }
-        note.late_pops.iter().for_each(|pop_time_ms| of.notes.expect_late_acks(*pop_time_ms));
-        of.notes.mark(MarkEvent::Failure, job, rows);
-        of.notes.put(job, rest, rows);
-        of.notes.announce_end(job);
-        note
+        let mut pending = None;
+        if let (Some(of), Some(key)) = (&of, letter.job) {
+            let is_expired = cause.state() == JobState::Expired;
+            of.stats.count(if is_expired { Ending::Expired } else { Ending::Dead }, 1);
+            let failure = Failure {
+                cause,
+                note: &mut note,
+                attempts,
+                lease: letter.lease.as_ref(),
+                pop_time_ms,
+                has_result,
+                now_ms: state.now(),
+                date_ms: state.date(),
+            };
+            let job = (key.queue.queue, key.offset);
+            pending = of.notes.end_job(job, NewEnd::Failure(failure), rows);
+        }
+        ClosedJob { message: message.map(|message| (message, pending)), note }
     }
 
     /// Appends messages to the first queue of their topics, which are created if needed.
@@ -266,10 +269,10 @@ impl Settler {
         let mut offsets: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
         for ((topic, messages), next) in by_id.into_iter().zip(&mut offsets) {
             for (message, end) in messages {
-                batch.append(QueueKey { topic, queue: 0 }, **next, message.meta, &message.payload);
-                if let Some((job, mut end)) = end {
-                    end.note.dead_letter = Some((topic, **next));
-                    end.put(job, &mut batch);
+                let queue = QueueKey { topic, queue: 0 };
+                batch.append(queue, **next, message.meta, &message.payload);
+                if let Some(end) = end {
+                    end.put(Letter { queue, offset: **next }, &mut batch);
                 }
                 **next += 1;
             }

@@ -8,7 +8,8 @@ use waybill_protocol::message::peek_properties;
 use waybill_store::{Admit, Batch};
 
 use super::Settler;
-use super::dead_letters::{DeadLetter, LetterCause};
+use super::dead_letters::DeadLetter;
+use crate::core::ends::LetterCause;
 use crate::core::ledger::{Ledger, SweepArgs};
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;

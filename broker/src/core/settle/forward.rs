@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Settler;
 use super::dead_letters::DeadLetter;
 use super::outcome::{Effect, Outcome};
+use crate::core::ends::{Obstacle, Refusal};
 use crate::core::ledger::DeliveryRef;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
@@ -80,8 +81,8 @@ impl Settler {
         };
         self.complete(&group_topic, &mut settlement).await?;
         match settlement.effects.first() {
-            Some(Effect::Ended | Effect::AlreadyDone) => Ok(()),
-            Some(Effect::Stale) => {
+            Some(effect) if *effect == Effect::Ended || effect.was_settled() => Ok(()),
+            Some(Effect::TooLate(Refusal { obstacle: Obstacle::Redelivery, .. })) => {
                 Err(BrokerError::StaleHandle("the message has since been redelivered".into()))
             }
             _ => Err(BrokerError::StaleHandle(

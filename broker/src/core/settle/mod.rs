@@ -5,7 +5,7 @@
 //! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
-//! - `late_acks`: successes that withdraw a dead letter
+//! - `late_outcomes`: requests about a job that has ended, whose success may withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `slow_pops`: leases whose first write is slow
 //! - `write_watch`: the time that writes take
@@ -25,7 +25,7 @@ pub(crate) mod expiry;
 pub(crate) mod forward;
 pub(crate) mod grace;
 mod last_attempts;
-mod late_acks;
+pub(crate) mod late_outcomes;
 pub(crate) mod origin;
 pub(crate) mod outcome;
 mod pace;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::job::Report;
 
-use crate::core::ends::Job;
+use crate::core::ends::{Job, Obstacle, Refusal, Verdict};
 use crate::core::ledger::{AckOutcome, ChangeOutcome, DeliveryRef, LeaseChange};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::positions::Match;
@@ -81,14 +81,43 @@ pub enum Effect {
     Expired,
     /// The handle does not match the message's current delivery.
     Stale,
-    /// The message was already done.
+    /// The job had ended before, and the records of its end were not read.
     AlreadyDone,
+    /// The delivery has an outcome already, so the request succeeds without an effect.
+    Repeat,
+    /// The request no longer counts.
+    TooLate(Refusal),
     /// The message was never delivered.
     Unknown,
 }
 
+impl Effect {
+    /// Returns whether the delivery's outcome or the job's end had come before the request.
+    ///
+    /// RocketMQ's requests to end a job then succeed, since nothing is left to do for them.
+    pub(crate) fn was_settled(&self) -> bool {
+        match self {
+            Self::AlreadyDone | Self::Repeat => true,
+            Self::TooLate(refusal) => refusal.obstacle == Obstacle::EndOfJob,
+            _ => false,
+        }
+    }
+}
+
 /// One effect per lease, in the order of the request. A single one needs no allocation.
 pub type Effects = SmallVec<[Effect; 1]>;
+
+/// The answer to a request that is not carried out.
+impl From<Verdict> for Effect {
+    fn from(verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Repeat => Self::Repeat,
+            Verdict::TooLate(refusal) => Self::TooLate(refusal),
+            Verdict::NeedsRead | Verdict::ReplaceEnd => Self::AlreadyDone,
+            Verdict::Apply => Self::Unknown,
+        }
+    }
+}
 
 impl From<AckOutcome> for Effect {
     #[inline]

@@ -7,7 +7,9 @@ use waybill_protocol::remoting::RetrySchedule;
 
 use super::Settler;
 use super::ends::bytes_of_end;
+use super::late_outcomes::{LateRequest, ResultSearch, ResultSource};
 use super::outcome::{Effect, Effects, Outcome, Statement, WorkerReport};
+use crate::core::ends::{Refusal, Request};
 use crate::core::ledger::DeliveryRef;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
@@ -25,13 +27,16 @@ const SMALL_RESULT_BYTES: usize = 1_024;
 impl Settler {
     /// Durably applies reports in order, in one write if they fit. A rejected one stores nothing.
     ///
+    /// Without `search`, an outcome that is too late may pass for a repeat.
+    ///
     /// # Errors
     /// The topic does not exist, or a write has failed.
-    pub async fn report(
+    pub(crate) async fn report(
         &self,
         group: &str,
         topic: &str,
         reports: &[WorkerReport],
+        search: Option<&dyn ResultSearch>,
     ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
         let Some(of) = self.state.group_topic_by_name(group, topic)? else {
             self.state.prove_ownership().await?;
@@ -45,6 +50,18 @@ impl Settler {
         let mut at_hand = self.state.neighbouring_messages(of.topic, jobs);
         for WorkerReport { delivery, report, handle_ms } in reports {
             let message = at_hand.remove(&(delivery.queue, delivery.offset));
+            if let Err(error) = self.check_report(&of, report) {
+                results.push(Err(error));
+                continue;
+            }
+            // The worker of a cancelled job must hear that, and not that its result has no space.
+            // A bare success goes on to its verdict, because RocketMQ's ack of such a job succeeds.
+            if of.notes.is_skipped(delivery.queue, delivery.offset)
+                && *report != JobOutcome::Succeed.into()
+            {
+                results.push(Ok(Effect::TooLate(Refusal::CANCELLED)));
+                continue;
+            }
             let message = match self.prepare(&of, *delivery, report, message).await {
                 Ok(message) => message,
                 Err(error) => {
@@ -70,11 +87,29 @@ impl Settler {
             results.push(Ok(Effect::Unknown));
         }
         effects.extend(self.report_at_once(&of, &part).await?);
-        for (result, effect) in results.iter_mut().flatten().zip(effects) {
+        // Each statement has left `Unknown` in the place of its effect.
+        let pending =
+            results.iter_mut().flatten().filter(|effect| matches!(effect, Effect::Unknown));
+        for (result, effect) in pending.zip(effects) {
             *result = effect;
         }
         if results.iter().any(lacks_space) {
             Box::pin(self.hold_rejected(&of, reports, &mut results)).await?;
+        }
+        for (result, WorkerReport { delivery, report, .. }) in results.iter_mut().zip(reports) {
+            if matches!(result, Ok(Effect::AlreadyDone)) {
+                let mut late = LateRequest {
+                    delivery: *delivery,
+                    request: Request::Report(report.outcome),
+                    body: report.result.clone().unwrap_or_default(),
+                    results: None,
+                };
+                // Only an outcome can be a repeat.
+                if report.outcome.ends_delivery() {
+                    late.results = search.map(|search| ResultSource { topic, search });
+                }
+                *result = Ok(Box::pin(self.settle_late(&of, late)).await?);
+            }
         }
         Ok(results)
     }
@@ -117,10 +152,10 @@ impl Settler {
     ) -> Result<Effects, BrokerError> {
         let success = |it: &DeliveryRef| WorkerReport::new(*it, JobOutcome::Succeed.into());
         let reports: Vec<_> = handles.iter().map(success).collect();
-        self.report(group, topic, &reports).await?.into_iter().collect()
+        self.report(group, topic, &reports, None).await?.into_iter().collect()
     }
 
-    /// Checks a report, and returns its job's message if a dead letter or a result needs that.
+    /// Checks a report's sizes, and returns its job's message if a letter or a result needs that.
     async fn prepare(
         &self,
         of: &GroupTopic,
@@ -129,11 +164,6 @@ impl Settler {
         mut message: Option<Match>,
     ) -> Result<Option<Match>, BrokerError> {
         let job = (delivery.queue, delivery.offset);
-        self.check_report(of, report)?;
-        // RocketMQ's ack of a cancelled job succeeds.
-        if of.notes.is_skipped(job.0, job.1) && *report != JobOutcome::Succeed.into() {
-            return Err(BrokerError::StaleHandle("the job was cancelled or has expired".into()));
-        }
         if let Some(checkpoint) = &report.checkpoint {
             self.check_checkpoint(of, delivery, checkpoint).await?;
         }
@@ -231,13 +261,6 @@ impl Settler {
         // Progress promises nothing, so it need not pay for a proof of ownership.
         if !is_only_progress {
             self.complete(of, &mut settlement).await?;
-        }
-        for (Statement { delivery, report, .. }, effect) in
-            statements.iter().zip(&settlement.effects)
-        {
-            if *effect == Effect::AlreadyDone && report.outcome == JobOutcome::Succeed {
-                Box::pin(self.succeed_late(of, *delivery, Some(report))).await?;
-            }
         }
         Ok(settlement.effects)
     }

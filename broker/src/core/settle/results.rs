@@ -13,7 +13,7 @@ use waybill_protocol::topic::MessageType;
 
 use super::Settler;
 use crate::core::append::send::{EncodedMessage, encode};
-use crate::core::ends::keeps_results;
+use crate::core::ends::{OUTCOMES_PROPERTY, keeps_results};
 use crate::core::state::create::topic_config;
 use crate::core::state::job_message::add_if_it_fits;
 use crate::error::BrokerError;
@@ -125,8 +125,7 @@ impl Settler {
             properties::LAST_ERROR,
             end.note.error.as_deref().unwrap_or_default(),
         );
-        let reported = serde_json::to_string(&end.note.put_off_pops).unwrap_or_default();
-        add_if_it_fits(&mut raw, results::REPORTED, &reported);
+        add_if_it_fits(&mut raw, OUTCOMES_PROPERTY, &end.note.outcomes_json());
         for (name, value) in properties::iter(&job.properties) {
             if let Some(name) = name_in_result(name) {
                 add_if_it_fits(&mut raw, name, value);

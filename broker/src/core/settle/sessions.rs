@@ -4,11 +4,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use waybill_protocol::internal::sessions::{
-    KnownSession, SessionLease, SessionState, StopReason, StoppedJob, is_session,
+    KnownSession, SessionLease, SessionState, StoppedJob, is_session,
 };
 use waybill_protocol::message::properties::UNIQ_KEY;
 
 use super::Settler;
+use crate::core::ends::stop_reason;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseState, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -175,17 +176,10 @@ impl Settler {
             ..StoppedJob::default()
         };
         if let Some(of) = of {
-            let end = state.job_end(job).ok().flatten();
-            let note =
-                end.map_or_else(|| of.notes.get(&state.store, (queue, offset)), |it| it.note);
-            if known.is_timed_out
-                || was_released(ReleaseCause::TimedOut)
-                || note.history.iter().any(|it| it.pop == pop_time_ms && it.is_timed_out)
-            {
-                stop.reason = StopReason::Timeout;
-            } else if of.notes.is_skipped(queue, offset) {
-                stop.reason = StopReason::Cancelled;
-            }
+            let records = state.read_end(&of.notes, (queue, offset), None).unwrap_or_default();
+            let mut facts = records.delivery_facts(pop_time_ms);
+            facts.is_timed_out |= known.is_timed_out || was_released(ReleaseCause::TimedOut);
+            stop.reason = stop_reason(&facts);
             let mut source =
                 LogCandidates::of_topic(state, of.topic, &of.group_name, &Filter::All, 0);
             stop.message_id = source.property(queue, offset, UNIQ_KEY).unwrap_or_default();

@@ -1,136 +1,177 @@
 //! The part of [`Settler::apply`](super::Settler) that reads and writes notes.
 //!
-//! The first outcome of a delivery stands. A worker on a RocketMQ client reports through another
-//! connection, and its listener then still has to return something.
+//! Each request of a worker is judged once, and then carried out without further doubt.
 
 use waybill_protocol::job::{JobOutcome, JobState, Report};
 use waybill_protocol::remoting::ChangedBy;
 
 use super::apply::Edit;
-use super::dead_letters::{DeadLetter, LetterCause};
+use super::dead_letters::DeadLetter;
 use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
-use crate::core::ends::Job;
-use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, LeaseState};
+use crate::core::ends::{Job, LetterCause, NewEnd, Request, Verdict, judge};
+use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::journal::EndCause;
 use crate::core::state::positions::Match;
-use crate::rows::end::JobEnd;
 use crate::rows::note::{JobNote, NOTES, NotedProgress};
 
 impl Edit<'_> {
+    /// Returns the job's lease if a request counts, and otherwise the answer to the request.
+    fn lease_for(&self, delivery: DeliveryRef, request: Request) -> Result<Lease, Effect> {
+        let store = &self.settler.state.store;
+        let facts = self.group_topic.notes.delivery_facts(store, self.ledger, delivery);
+        match (judge(&facts, request), facts.job.lease) {
+            (Verdict::Apply, Some(lease)) => Ok(lease),
+            (verdict, _) => Err(verdict.into()),
+        }
+    }
+
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
         let Statement { delivery, report, ref message, handle_ms } = *statement;
-        if self.is_put_off(delivery) {
-            return if report.outcome.ends_delivery() {
-                Effect::AlreadyDone
-            } else {
-                Effect::Expired
-            };
-        }
-        let payload = message.as_ref().map(|it| it.payload.clone()).unwrap_or_default();
-        let position = message.as_ref().map_or(0, |it| it.entry.position);
-        let body = report.result.clone().unwrap_or_default();
-        if report.outcome == JobOutcome::Succeed {
-            self.allow_earlier(delivery);
-            let result = JobResult { payload, position, body, ..JobResult::default() };
-            return self.succeed(delivery, message.is_some().then_some(result));
-        }
-        let lease = self.ledger.get(delivery.queue, delivery.offset).copied();
-        let effect = if report.outcome == JobOutcome::Fail {
-            let cause = LetterCause::FailedForGood;
-            self.fail(
-                delivery,
-                DeadLetter { payload, position, cause, result: body, ..DeadLetter::default() },
-            )
-        } else {
-            self.go_on(delivery, report, handle_ms)
+        let lease = match self.lease_for(delivery, Request::Report(report.outcome)) {
+            Ok(lease) => lease,
+            Err(answer) => return answer,
         };
-        if let (Effect::Ended | Effect::Changed { .. }, Some(lease)) = (effect, lease) {
+        let effect = match report.outcome {
+            JobOutcome::Succeed => return self.succeed(delivery, &lease, Some(statement)),
+            JobOutcome::Fail => {
+                let letter = DeadLetter {
+                    payload: message
+                        .as_ref()
+                        .map(|found| found.payload.clone())
+                        .unwrap_or_default(),
+                    position: message.as_ref().map_or(0, |found| found.entry.position),
+                    cause: LetterCause::FailedForGood,
+                    result: report.result.clone().unwrap_or_default(),
+                    ..DeadLetter::default()
+                };
+                self.fail(delivery, &lease, letter)
+            }
+            _ => self.go_on(delivery, &lease, report, handle_ms),
+        };
+        if matches!(effect, Effect::Ended | Effect::Changed { .. }) {
             self.note(delivery, &lease, report);
             self.group_topic.notes.announce_change((delivery.queue, delivery.offset));
         }
         effect
     }
 
+    /// Applies RocketMQ's ack of a job that may have a note.
+    #[cold]
+    pub(super) fn ack(&mut self, delivery: DeliveryRef) -> Effect {
+        match self.lease_for(delivery, Request::Ack) {
+            Ok(lease) => self.succeed(delivery, &lease, None),
+            Err(answer) => answer,
+        }
+    }
+
+    /// Applies RocketMQ's request for a dead letter.
+    pub(super) fn forward(&mut self, delivery: DeliveryRef, letter: DeadLetter) -> Effect {
+        match self.lease_for(delivery, Request::Report(JobOutcome::Fail)) {
+            Ok(lease) => self.fail(delivery, &lease, letter),
+            Err(answer) => answer,
+        }
+    }
+
+    /// Applies RocketMQ's change to the lease of a job that may have a note.
+    #[cold]
+    pub(super) fn judge_change(&mut self, change: LeaseChange) -> Effect {
+        let store = &self.settler.state.store;
+        let facts = self.group_topic.notes.delivery_facts(store, self.ledger, change.lease);
+        let pop_time_ms = change.lease.pop_time_ms;
+        match judge(&facts, Request::Change(change.event)) {
+            Verdict::Apply => self.change(change),
+            // The client expects a handle in the answer.
+            Verdict::Repeat => {
+                let own = facts.job.lease.filter(|lease| lease.pop_time_ms == pop_time_ms);
+                let invisible_ms = own.map_or(0, |lease| lease.invisible_ms);
+                Effect::Changed { pop_time_ms, invisible_ms }
+            }
+            verdict => verdict.into(),
+        }
+    }
+
     /// Renews the lease of a worker that has to repeat a report. A sidecar renews the other leases.
     #[cold]
     pub(super) fn hold(&mut self, delivery: DeliveryRef, handle_ms: Option<i64>) -> Effect {
-        if self.is_put_off(delivery) {
-            return Effect::Expired;
-        }
-        let effect = self.go_on(delivery, &Report::default(), handle_ms);
-        let lease = self.ledger.get(delivery.queue, delivery.offset).copied();
-        let (Effect::Changed { .. }, Some(lease)) = (effect, lease) else { return effect };
+        let lease = match self.lease_for(delivery, Request::Report(JobOutcome::Continue)) {
+            Ok(lease) => lease,
+            Err(answer) => return answer,
+        };
         // A row for each retry would use up the space that is kept for acks.
         let length_ms = self.chosen_length_ms(delivery, &lease, handle_ms);
         let is_due = 2 * (lease.deadline_ms() - self.now_ms) < length_ms;
         if lease.client_chose_duration && is_due {
             self.renew(delivery, &lease, length_ms)
         } else {
-            effect
+            Effect::Changed { pop_time_ms: delivery.pop_time_ms, invisible_ms: lease.invisible_ms }
         }
     }
 
-    /// Lets a reported success overtake later deliveries where no note lists the earlier ones.
-    ///
-    /// RocketMQ's ack cannot do that: its handle may be one that was nacked.
-    fn allow_earlier(&mut self, delivery: DeliveryRef) {
-        let is_earlier = self.ledger.get(delivery.queue, delivery.offset).is_some_and(|it| {
-            it.state != LeaseState::Transferring
-                && it.earlier_pops().contains(&delivery.pop_time_ms)
-        });
-        if is_earlier && !self.group_topic.notes.keeps_results() {
+    /// Ends a job with a success. `lease` may be that of a delivery which this one overtakes.
+    #[inline(never)]
+    fn succeed(
+        &mut self,
+        delivery: DeliveryRef,
+        lease: &Lease,
+        statement: Option<&Statement<'_>>,
+    ) -> Effect {
+        let Self { settler, group_topic: of, now_ms, .. } = *self;
+        let state = &*settler.state;
+        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
+        let job = (queue, offset);
+        let overtakes = lease.pop_time_ms != pop_time_ms;
+        if overtakes {
             self.ledger.allow_late_ack(delivery);
         }
-    }
-
-    /// Acknowledges a delivery whose job may have a note.
-    #[cold]
-    pub(super) fn succeed(&mut self, delivery: DeliveryRef, result: Option<JobResult>) -> Effect {
-        if self.is_put_off(delivery) {
-            return Effect::AlreadyDone;
-        }
-        let Self { settler, group_topic: of, .. } = *self;
-        let job = (delivery.queue, delivery.offset);
-        let lease = self.ledger.get(job.0, job.1).copied();
         let effect = self.end(delivery, Some(EndCause::Acked), Some(Ending::Succeeded));
-        let (Effect::Ended, Some(lease)) = (effect, lease) else { return effect };
-        if let Some(result) = result {
-            let mut note = of.notes.get(&settler.state.store, job);
-            settler.state.note_attempt(&mut note, &lease, Some(self.now_ms));
-            note.set_succeeded(delivery.pop_time_ms, settler.state.date());
-            let (state, pop_time_ms) = (JobState::Succeeded, Some(delivery.pop_time_ms));
-            let attempts = lease.delivered_attempt();
-            self.ends().results.push(JobResult { state, attempts, pop_time_ms, note, ..result });
-            self.ends().succeeded.push(job);
-        } else if lease.pop_time_ms != delivery.pop_time_ms {
-            let mut note = of.notes.get(&settler.state.store, job);
-            note.add_outcome(delivery.pop_time_ms);
-            let end = JobEnd::finished(lease.attempts, settler.state.date(), note.put_off_pops);
-            end.put(of.notes.key(job), &mut self.ends().rows);
+        if !matches!(effect, Effect::Ended) {
+            return effect;
         }
-        self.forget(delivery);
+        let ends = self.ends();
+        if let Some(Statement { report, message: Some(message), .. }) = statement {
+            let mut note = of.notes.get(&state.store, job);
+            state.note_attempt(&mut note, lease, Some(now_ms));
+            note.set_succeeded(pop_time_ms, state.date());
+            ends.results.push(JobResult {
+                state: JobState::Succeeded,
+                payload: message.payload.clone(),
+                position: message.entry.position,
+                attempts: lease.delivered_attempt(),
+                pop_time_ms: Some(pop_time_ms),
+                body: report.result.clone().unwrap_or_default(),
+                note,
+                cancellation: Vec::new(),
+            });
+            of.notes.end_job(
+                job,
+                NewEnd::Success { unmarked: &mut ends.succeeded },
+                &mut ends.rows,
+            );
+        } else if overtakes {
+            let mut note = of.notes.get(&state.store, job);
+            note.add_outcome(pop_time_ms);
+            let end =
+                NewEnd::LateAck { note: &note, attempts: lease.attempts, date_ms: state.date() };
+            of.notes.end_job(job, end, &mut ends.rows);
+        } else {
+            of.notes.end_job(job, NewEnd::Ack, &mut ends.rows);
+        }
         effect
     }
 
     /// Makes a delivery's message a dead letter at once.
-    pub(super) fn fail(&mut self, delivery: DeliveryRef, letter: DeadLetter) -> Effect {
-        if self.is_put_off(delivery) {
-            return Effect::AlreadyDone;
-        }
-        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        let lease = self.ledger.get(queue, offset).copied();
-        // Only a success may overtake the delivery that has followed.
-        if lease.is_some_and(|lease| lease.pop_time_ms != pop_time_ms)
-            && self.group_topic.notes.keeps_results()
-        {
-            return Effect::Stale;
-        }
-        let attempts = lease.as_ref().map_or(0, Lease::delivered_attempt);
+    fn fail(&mut self, delivery: DeliveryRef, lease: &Lease, letter: DeadLetter) -> Effect {
         let effect = self.end(delivery, Some(EndCause::Forwarded), Some(Ending::Failed));
         if effect == Effect::Ended {
-            let (job, pop_time_ms) = (Some(self.group_topic.job(queue, offset)), Some(pop_time_ms));
-            self.ends().dead.push(DeadLetter { attempts, job, lease, pop_time_ms, ..letter });
+            let letter = DeadLetter {
+                attempts: lease.delivered_attempt(),
+                job: Some(self.group_topic.job(delivery.queue, delivery.offset)),
+                lease: Some(*lease),
+                pop_time_ms: Some(delivery.pop_time_ms),
+                ..letter
+            };
+            self.ends().dead.push(letter);
         }
         effect
     }
@@ -182,8 +223,7 @@ impl Edit<'_> {
             });
             return Effect::Ended;
         }
-        of.notes.mark_cancelled(queue, offset, now_ms, &mut ends.rows);
-        of.notes.announce_end(job);
+        of.notes.end_job(job, NewEnd::Cancel { now_ms }, &mut ends.rows);
         of.stats.count(Ending::Cancelled, 1);
         if message.is_some() {
             let state = JobState::Cancelled;
@@ -210,84 +250,26 @@ impl Edit<'_> {
         if effect != Effect::Ended {
             return effect;
         }
-        if was_delivered {
-            let put_off_pops = of.notes.get(&settler.state.store, job).put_off_pops;
-            let note = JobNote { put_off_pops, is_transferred: true, ..JobNote::default() };
-            JobEnd { note, ..JobEnd::default() }.put(of.notes.key(job), &mut self.ends().rows);
-        }
-        self.forget(delivery);
+        let note = of.notes.get(&settler.state.store, job);
+        let end = NewEnd::Transfer { note: if was_delivered { Some(&note) } else { None } };
+        of.notes.end_job(job, end, &mut self.ends().rows);
         effect
     }
 
-    /// Removes the note of a job that has ended.
-    fn forget(&mut self, DeliveryRef { queue, offset, .. }: DeliveryRef) {
-        let notes = &self.group_topic.notes;
-        notes.remove((queue, offset), &mut self.ends().rows);
-        notes.announce_end((queue, offset));
-    }
-
-    /// Returns the answer to a change that comes after the outcome of its delivery.
-    #[cold]
-    pub(super) fn after_outcome(&self, change: &LeaseChange) -> Option<Effect> {
-        let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
-        let lease = self.ledger.get(queue, offset).copied();
-        let notes = &self.group_topic.notes;
-        if lease.is_some_and(|lease| self.would_undo_stall(&lease, change)) {
-            return Some(Effect::Expired);
-        }
-        let is_late = match change.event {
-            // An administrator may move the delay.
-            LeaseEvent::Reschedule => false,
-            LeaseEvent::Renew => return self.is_put_off(change.lease).then_some(Effect::Expired),
-            // A job that has ended leaves no note, so the group's setting has to decide.
-            LeaseEvent::Nack
-            | LeaseEvent::Snooze
-            | LeaseEvent::Interrupt
-            | LeaseEvent::Change { .. }
-                if lease.is_none() =>
-            {
-                notes.has_tokens()
-                    && !notes.is_skipped(queue, offset)
-                    && self.ledger.next(queue).is_some_and(|next| offset < next)
-            }
-            _ => self.is_put_off(change.lease),
-        };
-        let own = lease.filter(|lease| lease.pop_time_ms == pop_time_ms);
-        let invisible_ms = own.map_or(0, |lease| lease.invisible_ms);
-        is_late.then_some(Effect::Changed { pop_time_ms, invisible_ms })
-    }
-
-    /// A stalled job's worker lives, so its renewals and extensions go on.
-    fn would_undo_stall(&self, lease: &Lease, change: &LeaseChange) -> bool {
-        let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
-        let extends = match change.event {
-            LeaseEvent::Renew | LeaseEvent::Extend { .. } | LeaseEvent::Change { .. } => true,
-            LeaseEvent::Nack => lease.client_chose_duration,
-            _ => false,
-        };
-        let note = || self.group_topic.notes.get(&self.settler.state.store, (queue, offset));
-        extends && lease.is_released() && note().has_stalled(pop_time_ms)
-    }
-
-    fn is_put_off(&self, delivery: DeliveryRef) -> bool {
-        self.group_topic.notes.is_put_off(&self.settler.state.store, delivery)
-    }
-
-    /// Applies an outcome that leaves the job unfinished.
-    fn go_on(&mut self, delivery: DeliveryRef, report: &Report, handle_ms: Option<i64>) -> Effect {
-        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        let Some(lease) = self.ledger.get(queue, offset).copied() else {
-            let has_passed = self.ledger.next(queue).is_some_and(|next| offset < next);
-            return if has_passed { Effect::AlreadyDone } else { Effect::Unknown };
-        };
-        if lease.pop_time_ms != pop_time_ms || lease.is_deferred() {
-            return Effect::Stale;
-        }
+    /// Applies an outcome of the latest delivery that leaves the job unfinished.
+    fn go_on(
+        &mut self,
+        delivery: DeliveryRef,
+        lease: &Lease,
+        report: &Report,
+        handle_ms: Option<i64>,
+    ) -> Effect {
+        let pop_time_ms = delivery.pop_time_ms;
         let (event, delay_ms) = match report.outcome {
             JobOutcome::Extend { invisible_ms } => return self.extend(delivery, invisible_ms),
             JobOutcome::Continue if lease.client_chose_duration && shows_work(report) => {
-                let length_ms = self.chosen_length_ms(delivery, &lease, handle_ms);
-                return self.renew(delivery, &lease, length_ms);
+                let length_ms = self.chosen_length_ms(delivery, lease, handle_ms);
+                return self.renew(delivery, lease, length_ms);
             }
             JobOutcome::Retry { delay_ms } => (LeaseEvent::Fail, delay_ms),
             JobOutcome::Snooze { delay_ms } => (LeaseEvent::Snooze, delay_ms),

@@ -1,5 +1,7 @@
 //! What is said of an end is true, also without results, and the job keeps its past.
 
+use waybill_broker::core::{DeliveryRef, Effect, Obstacle, Refusal};
+use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::job::{ERROR_BYTES_MAX, SKIPPED, UNKNOWN};
 use waybill_protocol::remoting::{HOLDER_DIED_WITH, HOLDER_WORKS_ON, PopMessageRequestHeader};
 use waybill_store::Keyspace;
@@ -151,5 +153,24 @@ async fn without_results_a_reported_success_overtakes_a_redelivery_and_its_dead_
         assert_eq!(rig.ack("g", "t", &second.handle).await, response::SUCCESS);
         assert_eq!(status(&rig, "job").await.state, JobState::Finished);
         assert!(rig.redrive("g").await.moved.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn an_ack_that_is_too_late_has_the_reason_of_a_stop() {
+    let rig = rig(&[RESULTS], &["cancelled", "timed-out", "lost"]).await;
+    let first = rig.pop("g", "t", 3, MINUTE).await;
+    rig.ok(cancel("cancelled")).await;
+    release(&rig, &first[1], &[(HOLDER_WORKS_ON, "true")]).await;
+    pass(&rig, MINUTE).await;
+    for _job in 0..2 {
+        report(&rig, &next(&rig).await, failure("hopeless")).await;
+    }
+    let reasons = [StopReason::Cancelled, StopReason::Timeout, StopReason::Lost];
+    for (got, reason) in first.iter().zip(reasons) {
+        let offset = got.handle.offset.cast_unsigned();
+        let delivery = DeliveryRef { queue: 0, offset, pop_time_ms: got.handle.pop_time };
+        let effects = rig.broker.core().settle.ack("g", "t", &[delivery]).await.unwrap();
+        assert_eq!(effects[0], Effect::TooLate(Refusal { obstacle: Obstacle::EndOfJob, reason }));
     }
 }

@@ -18,6 +18,7 @@ use super::{Timer, TimerStep, parse_delay};
 use crate::config::BrokerConfig;
 use crate::core::append::Appender;
 use crate::core::append::request::OutgoingMessage;
+use crate::core::ends::NewEnd;
 use crate::core::state::queues::{TopicQueues, current_queue, link};
 use crate::core::state::undue::Cancellation;
 use crate::error::BrokerError;
@@ -295,7 +296,8 @@ impl Appender {
                         let cancellations = due.cancellations.get(&row.position);
                         for group in cancellations.into_iter().flatten().flat_map(|it| &it.group) {
                             let notes = self.state.notes.open(group.id, queue.topic);
-                            notes.mark_cancelled(queue.queue, **next, self.state.now(), &mut batch);
+                            let end = NewEnd::Cancel { now_ms: self.state.now() };
+                            notes.end_job((queue.queue, **next), end, &mut batch);
                         }
                         link(&mut batch, row, queue, next, now);
                         batch.delete(

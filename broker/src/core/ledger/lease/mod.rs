@@ -3,7 +3,7 @@
 mod event;
 mod machine;
 
-use std::ops::{Deref, Range};
+use std::ops::Deref;
 
 use waybill_protocol::remoting::ChangedBy;
 
@@ -109,11 +109,6 @@ impl Lease {
             self.state,
             Deferred | Transferring | Released(Failed | Snoozed | Interrupted { .. } | Undelivered)
         )
-    }
-
-    /// Returns the range in which the pop times of the job's earlier deliveries lie.
-    pub(in crate::core) fn earlier_pops(&self) -> Range<i64> {
-        self.first_pop_ms..self.pop_time_ms
     }
 
     /// Returns whether a stop or an outage has cut the delivery short, at no cost of an attempt.

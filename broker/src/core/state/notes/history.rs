@@ -1,4 +1,4 @@
-//! The attempts in a note: who had the job and when, what ended each, and whose ack still counts.
+//! The attempts in a note: who had the job and when, and what ended each.
 
 use waybill_protocol::job::{Attempt, ERROR_BYTES_MAX, shorten_error};
 
@@ -10,9 +10,6 @@ use crate::rows::note::{JobNote, NotedAttempt};
 /// The attempts that a note keeps, and the bytes of the error of each.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_ERROR_BYTES: usize = 512;
-/// The deliveries of a job that are remembered as late, and as put off.
-const LATE_POPS_MAX: usize = 32;
-const PUT_OFF_MAX: usize = 16;
 const TIMED_OUT: &str = "the job timeout ended it; see --job-timeout";
 const STALLED: &str = "it stalled, with no progress or checkpoint in time; see --stall-timeout";
 
@@ -47,10 +44,6 @@ impl JobNote {
         self.error = Some(shorten_error(&error, ERROR_BYTES_MAX));
     }
 
-    pub(in crate::core) fn has_stalled(&self, pop_time_ms: i64) -> bool {
-        self.history.iter().any(|noted| noted.pop == pop_time_ms && noted.is_stalled)
-    }
-
     pub(in crate::core) fn set_timed_out(&mut self, pop_time_ms: i64, limit: TimeLimit) {
         if let Some(noted) = self.attempt(pop_time_ms) {
             noted.is_timed_out = true;
@@ -66,18 +59,6 @@ impl JobNote {
         }
         self.error = None;
         self.add_outcome(pop_time_ms);
-    }
-
-    /// Records that a delivery's worker has said its outcome.
-    pub(in crate::core) fn add_outcome(&mut self, pop_time_ms: i64) {
-        self.late_pops.retain(|late| *late != pop_time_ms);
-        push_latest(&mut self.put_off_pops, pop_time_ms, PUT_OFF_MAX);
-    }
-
-    pub(in crate::core) fn allow_late_ack(&mut self, pop_time_ms: i64) {
-        if !self.put_off_pops.contains(&pop_time_ms) {
-            push_latest(&mut self.late_pops, pop_time_ms, LATE_POPS_MAX);
-        }
     }
 
     /// Returns whether the delivery after `row` would only continue an interrupted attempt.
@@ -98,12 +79,6 @@ impl JobNote {
         };
         (note != Self::default()).then_some(Self { is_transferred: true, ..note })
     }
-}
-
-fn push_latest(pops: &mut Vec<i64>, pop_time_ms: i64, max: usize) {
-    pops.retain(|earlier| *earlier != pop_time_ms);
-    pops.insert(0, pop_time_ms);
-    pops.truncate(max);
 }
 
 impl State {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use waybill_protocol::message::properties;
 
 use crate::core::ends::{Job, JobNotes, NOTE_BYTES_MAX};
-use crate::core::ledger::{DeliveryRef, Ledger, MessageReader};
+use crate::core::ledger::{Ledger, MessageReader};
 use crate::core::state::State;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -80,9 +80,7 @@ impl State {
             && let Some(mut ledger) = of.open_ledger()
         {
             matters |= ledger.get(queue.queue, offset).is_some();
-            for &pop_time_ms in &note.late_pops {
-                ledger.allow_late_ack(DeliveryRef { queue: queue.queue, offset, pop_time_ms });
-            }
+            note.restore_late_acks((queue.queue, offset), &mut ledger);
         }
         if matters {
             self.notes.open(group, queue.topic).restore((queue.queue, offset), note);
@@ -222,8 +220,7 @@ impl State {
         for jobs in jobs.chunks((self.payload_bytes_max() / NOTE_BYTES_MAX).max(1)) {
             let mut batch = Batch::new();
             for job in jobs.iter().filter(|job| !matters(**job)) {
-                self.keep_skipped_attempts(notes, *job, &mut batch);
-                notes.remove(*job, &mut batch);
+                notes.forget(&self.store, *job, &mut batch);
             }
             // No need to wait: a failed commit fails the whole store.
             drop(self.submit_if_changed(batch));
