@@ -1,7 +1,9 @@
 //! Access control at the remoting port.
 
 use waybill_net::remoting::client::is_probe;
-use waybill_ops::access::remoting::{BODY_TAG, Port, Principal, RequestError, gains_from_body_tag};
+use waybill_ops::access::remoting::{
+    BODY_TAG, Port, Principal, RequestError, ResultsIn, gains_from_body_tag,
+};
 use waybill_ops::access::{AccessError, Operation};
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::{Command, codes::response};
@@ -72,20 +74,22 @@ pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
             return Some(rejection.reply_to(&request));
         }
     }
+    let results_in = ResultsIn::response_to(&request);
+    let shown = |answer| broker.gate.access.withhold_inherited(&caller, results_in, answer);
     if !plan.is_poll {
         let mut answer = broker.respond_boxed(peer, request).await?;
         if offers_tags && answer.code == response::SUCCESS {
             answer.ext.set(BODY_TAG, "1");
         }
-        return Some(answer);
+        return Some(shown(answer));
     }
     // Dropping a poll could strand its leases, so it ends as if the connection had closed.
     let peer = Peer { closed: peer.closed.child_token(), ..peer.clone() };
     let mut poll = broker.respond_boxed(&peer, request);
     tokio::select! {
         biased;
-        answer = &mut poll => return answer,
+        answer = &mut poll => return answer.map(shown),
         _error = broker.gate.access.revoked(&caller, plan.needs()) => peer.closed.cancel(),
     }
-    poll.await
+    poll.await.map(shown)
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use waybill_protocol::internal::inherited;
 use waybill_protocol::job::{JobName, JobRecord, JobState, results};
+use waybill_protocol::message::StoredMessage;
 
 use super::{Caller, Messaging, Problem, Subscription, permissions};
 use crate::access::{Need, Operation};
@@ -48,13 +50,17 @@ impl Messaging {
             JobQuery { with_message, is_wait: !wait.is_zero(), ..query(subscription, name)? };
         let on_topic = status_need(query.topic, with_message);
         self.access.authorize(&caller.identity, [on_topic])?;
-        let status = tokio::select! {
+        let mut status = tokio::select! {
             biased;
             status = self.await_end(query, wait) => status?,
             refusal = self.access.revoked(&caller.identity, [on_topic]) => {
                 return Err(refusal.into());
             }
         };
+        let may_read = |topic: &str| self.access.allows_reading(&caller.identity, topic);
+        let message = status.stored_message.take();
+        status.stored_message =
+            message.map(|encoded| inherited::withhold_encoded(encoded, may_read));
         if self.shows_details(caller, query.group) {
             Ok(status)
         } else {
@@ -67,6 +73,24 @@ impl Messaging {
         let results = results::topic(group);
         let mut either = permissions::consuming(&results, group).into_iter();
         either.any(|need| self.access.allows(&caller.identity, need.to_read()))
+    }
+
+    /// Removes from the results among a topic's messages what they have from topics that the
+    /// caller may not read.
+    pub(super) fn withhold_inherited<'a>(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        messages: impl Iterator<Item = &'a mut StoredMessage>,
+    ) {
+        if !inherited::may_have_results(topic) {
+            return;
+        }
+        for message in messages {
+            inherited::withhold(message, |source| {
+                self.access.allows_reading(&caller.identity, source)
+            });
+        }
     }
 
     /// Durably cancels a job, and returns its status before. A repetition succeeds.

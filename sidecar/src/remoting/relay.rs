@@ -20,7 +20,7 @@ use waybill_protocol::remoting::{Command, MAX_EXT_FIELDS, TopicRouteData, Treatm
 
 use super::RemotingPort;
 use super::consumers::{Consumers, RELAY_TIMEOUT};
-use crate::access::remoting::{Destination, Port, RequestError};
+use crate::access::remoting::{Destination, Port, RequestError, ResultsIn};
 use crate::access::{CallerIdentity, rights};
 use crate::backend::{BackendError, Transport};
 use crate::config::addresses;
@@ -200,6 +200,8 @@ impl Relay {
         if request.code == request::HEART_BEAT {
             *self.client.lock() = Some((peer.channel.clone(), Arc::new(caller.clone())));
         }
+        let results_in = ResultsIn::response_to(&request);
+        let shown = |answer| access.withhold_inherited(&caller, results_in, answer);
         let mut relayed = Command { code: canonical(request.code), ..request };
         if !matches!(plan.destination, Destination::Broker(_)) {
             // Brokers outside `namesrvAddr` could not be found by name afterwards.
@@ -212,11 +214,11 @@ impl Relay {
             self.forward(&plan.destination, relayed)
         });
         if !plan.is_poll {
-            return forwarding.await;
+            return forwarding.await.map(shown);
         }
         let ended = || Err(BackendError::Unavailable("the connection is closing".into()));
         tokio::select! {
-            answer = forwarding => answer,
+            answer = forwarding => answer.map(shown),
             error = access.revoked(&caller, plan.needs()) => {
                 Ok(RequestError::Denied(error).to_response())
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::internal::Envelope;
+use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
 use waybill_protocol::job::{JobState, results};
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::validate_topic;
@@ -110,6 +111,10 @@ impl Settler {
         properties::add(&mut raw, properties::UNIQ_KEY, &own_id);
         properties::add(&mut raw, properties::TAGS, state);
         properties::add(&mut raw, results::JOB_TOPIC, job.topic);
+        if let Some(sources) = Sources::of(job.topic, |name| properties::get(&job.properties, name))
+        {
+            properties::add(&mut raw, FIRST_TOPIC, sources.first);
+        }
         properties::add(&mut raw, results::ATTEMPTS, number.format(end.attempts));
         properties::add(&mut raw, results::STORED_AT, number.format(job.store_timestamp));
         add_if_it_fits(&mut raw, results::STARTED_AT, started);
@@ -163,22 +168,4 @@ fn result_id(hash: KeyHash, date_ms: i64, position: u64) -> String {
         id.extend((0..digits).rev().map(digit));
     }
     String::from_utf8(id).unwrap_or_default()
-}
-
-/// Returns the name under which a result carries a property of its job.
-///
-/// Properties that steer a delivery, such as a deadline, must not steer the next step.
-fn name_in_result(name: &str) -> Option<&str> {
-    use properties::*;
-    match name {
-        TAGS => Some(results::JOB_TAG),
-        PRIORITY => Some(results::JOB_PRIORITY),
-        CHECK_IMMUNITY_TIME_IN_SECONDS
-        | TRANSACTION_CHECK_TIMES
-        | FORWARD_QUEUE_ID
-        | REDIRECT
-        | HOLDER_DEATHS => None,
-        _ if ["WAYBILL_", "INNER_", "__"].iter().any(|own| name.starts_with(own)) => None,
-        _ => Some(name).filter(|name| !is_reserved(name)),
-    }
 }

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use waybill_ops::access::Operation;
+use waybill_protocol::internal::inherited::withhold_described;
 use waybill_protocol::remoting::{
     Command, Header, QueryMessageRequestHeader, QueryMessageResponseHeader, UNIQUE_KEY_QUERY,
     ViewMessageRequestHeader,
@@ -119,6 +120,10 @@ pub(crate) async fn describe(broker: &Broker, command: &Command) -> HandlerResul
             let reason = format!("the user may not see any group that reads {}", query.topic);
             return Err(BrokerError::NoPermission(reason));
         }
+    }
+    let may_read = visibility(broker, command, Operation::ReadTopic);
+    for message in &mut answer.messages {
+        withhold_described(message, &may_read);
     }
     Ok(super::explain::messages(broker, command, &answer, answer.messages.iter()))
 }

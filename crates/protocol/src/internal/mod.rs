@@ -1,5 +1,6 @@
 //! Types that only Waybill's own programs exchange. They are not part of the public interface.
 
+pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
 pub mod members;

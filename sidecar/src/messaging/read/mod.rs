@@ -140,6 +140,7 @@ impl Messaging {
         {
             return Err(error.into());
         }
+        self.withhold_inherited(caller, topic, reading.messages.iter_mut());
         for source in &route.silent_sources {
             let error = BackendError::Unavailable(format!("{source} does not answer"));
             let broker = self.messages.routes().broker_at(source);

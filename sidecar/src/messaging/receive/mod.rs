@@ -231,7 +231,9 @@ impl Messaging {
         };
         drop(source);
         drop(call);
-        let popped = self.check_answer(caller, answer, deadline).await?;
+        let mut popped = self.check_answer(caller, answer, deadline).await?;
+        let messages = popped.messages.iter_mut().map(|popped| &mut popped.message);
+        self.withhold_inherited(caller, &pop.topic, messages);
         member.popped_in = Some(generation);
         let is_watched =
             receive.discards_while_stopping && !singly && terms.lease.is_released_here();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 use waybill_protocol::blocked::Explanation;
+use waybill_protocol::internal::inherited::withhold_described;
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::MessageDescription;
@@ -42,7 +43,8 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let (broker, query) = locate(visit)?;
     let query = Explanation::request(request(&query));
     let answer = visit.call(&broker, query).await?.ok_or_else(missing)?;
-    let history: MessageHistory = crate::broker::body(&answer)?;
+    let mut history: MessageHistory = crate::broker::body(&answer)?;
+    withhold_described(&mut history.message.description, |topic| visit.viewer.reads_topic(topic));
     let explanation = Explanation::of(&answer).unwrap_or_default();
     let body = body::fetch(visit).await?;
     let message = &history.message.description;

@@ -9,6 +9,7 @@ mod logins;
 pub(crate) mod managed;
 mod origins;
 mod repeats;
+mod results;
 mod rig;
 mod teams;
 mod walk;

@@ -5,6 +5,7 @@ mod commands;
 mod effects;
 mod positions;
 mod requests;
+mod results;
 mod signature;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ pub use self::effects::Effect;
 pub use self::requests::{
     BODY_BYTES_MAX, Destination, HALF_TOPIC, RequestError, RequestPlan, TOOLS_GROUP,
 };
+pub use self::results::ResultsIn;
 pub use self::signature::{BODY_TAG, Credentials, gains_from_body_tag};
 use super::rules::permit;
 use super::{Access, Action, CallerIdentity, Decision, Need, Origin, Permission, User, rights};
