@@ -5,6 +5,7 @@
 //!   Versions that do not know the optional `resultsSinceMs` ignore it.
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::settings;
@@ -22,6 +23,20 @@ pub struct GroupInfo {
     pub results_since_ms: Option<i64>,
     /// The settings.
     pub config: SubscriptionGroupConfig,
+}
+
+impl GroupInfo {
+    /// Returns the retries of a remoting consumer that may have `asked` for a number of its own.
+    ///
+    /// Such a client always names one, by default 16, which must not lift a job queue's limit.
+    pub(crate) fn retries_for(&self, asked: Option<i32>) -> i32 {
+        let own = self.config.retry_max_times;
+        match asked {
+            Some(asked) if is_queue_group(&self.config.attributes) => asked.min(own),
+            Some(asked) => asked,
+            None => own,
+        }
+    }
 }
 
 /// Decodes a row, or returns the reason why it is unreadable.

@@ -112,7 +112,7 @@ async fn route_retry(
     let Some(group) = group else { return Ok(()) };
     // Orderly consumers retry locally, and some do not count the last attempt.
     let unreported = i32::from(broker.clients().locks.has_any(group.id));
-    let retries = retries.filter(|max| *max >= 0).unwrap_or(group.config.retry_max_times);
+    let retries = group.retries_for(retries.filter(|max| *max >= 0));
     if send.reconsume_times.saturating_add(unreported) <= retries {
         return core.state.create_future_topic(&send.topic).await;
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::group_settings::Edits;
-use waybill_protocol::internal::job_queue::MARK;
+use waybill_protocol::internal::job_queue::{MARK, PULL_WARNING};
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use waybill_protocol::remoting::{
     CustomizedRetryPolicy, ExponentialRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType,
@@ -63,6 +63,9 @@ impl BrokerResource for ConsumerGroup {
         });
         group_leases::ineffective(&status.leases).or(workload).or_else(|| {
             let key = status.bypassed.first()?;
+            if self.spec.job_queue {
+                return Some(PULL_WARNING.to_owned());
+            }
             Some(format!("{key} has no effect on consumers that pull: let them pop, or remove it"))
         })
     }

@@ -4,6 +4,7 @@ use kube::api::Patch;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use tracing::debug;
+use waybill_protocol::internal::job_queue::PULL_WARNING;
 
 use super::{KindContext, group_leases};
 use crate::api::{ConsumerGroup, GroupWarning, patching};
@@ -19,14 +20,17 @@ pub(super) fn auto_slots(advice: &str) -> GroupWarning {
 
 /// Writes the warnings if they have changed, and publishes an event for each new reason.
 ///
-/// The warning that follows from the group's own status is added to `found`.
+/// The warnings that follow from the group's own status are added to `found`.
 pub(super) async fn report(
     group: &ConsumerGroup,
     found: &[GroupWarning],
     kind: &KindContext<ConsumerGroup>,
 ) {
     let (Some(status), context) = (&group.status, &kind.context) else { return };
-    let warnings = [found, group_leases::unused_timeout(&status.leases).as_slice()].concat();
+    let mut warnings = [found, group_leases::unused_timeout(&status.leases).as_slice()].concat();
+    if group.spec.job_queue && !status.bypassed.is_empty() {
+        warnings.push(GroupWarning::new("PullingConsumer", PULL_WARNING.to_owned()));
+    }
     if status.warnings == warnings || kind.schema.is_outdated(context) {
         return;
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::group_settings as settings;
 use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::internal::turns::EndedLeases;
+use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{FairnessKeys, KeyLoad, Slots};
 use waybill_schedule::{Head, Offer};
@@ -231,8 +232,11 @@ impl Receiver {
         let on = switches.filter(|it| it.switch(attributes) == Some(true));
         let set = set.chain(on.map(|it| it.key));
         let set: Vec<_> = set.map(str::to_owned).collect();
-        let is_pulled = |it: &Arc<GroupTopic>| {
-            it.open_ledger().is_some_and(|it| it.is_pulled(self.state.now()))
+        let is_pulled = |of: &Arc<GroupTopic>| {
+            // Even a consumer that pops pulls its group's retry topic, which then stays empty.
+            let topic = self.state.catalog.topic_by_id(of.topic);
+            topic.is_some_and(|topic| !topic.config.topic_name.starts_with(RETRY_PREFIX))
+                && of.open_ledger().is_some_and(|ledger| ledger.is_pulled(self.state.now()))
         };
         match !set.is_empty() && self.state.group_topics_of(group.id).iter().any(is_pulled) {
             true => set,

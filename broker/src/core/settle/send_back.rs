@@ -38,8 +38,7 @@ impl Settler {
     /// and `Appender::send`.
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
         let group = self.state.group(&back.forward.group)?;
-        let retries =
-            u32::try_from(back.retries.unwrap_or(group.config.retry_max_times)).unwrap_or(0);
+        let retries = u32::try_from(group.retries_for(back.retries)).unwrap_or(0);
         let Some(level) = u32::try_from(back.delay_level).ok() else {
             return self.forward_to_dead_letters(&back.forward).await;
         };

@@ -47,6 +47,8 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) limit_timer: tokio::sync::Mutex<()>,
     /// Time of the last warning about the in-flight limit.
     pub(in crate::core) limit_logged_ms: AtomicI64,
+    /// Time of the last warning about a consumer that pulls from a job queue.
+    pub(in crate::core) pull_logged_ms: AtomicI64,
     /// The filters that members of the group use on the topic.
     pub(in crate::core) filters: Subscriptions,
     /// The topic lists that members subscribe to, shared by the whole group.
@@ -79,6 +81,7 @@ impl GroupTopic {
             armed_ms: AtomicI64::new(i64::MAX),
             limit_timer: tokio::sync::Mutex::default(),
             limit_logged_ms: AtomicI64::new(i64::MIN),
+            pull_logged_ms: AtomicI64::new(i64::MIN),
             filters: Subscriptions::default(),
             lite: OnceLock::new(),
             topics,

@@ -14,7 +14,8 @@ use waybill_operator::api::{JobQueue, Reason};
 use waybill_operator::reconcile::reconcile_job_queue;
 use waybill_operator::{Scope, run};
 use waybill_protocol::internal::job_queue::{Definition, FIELDS, Settings};
-use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{Command, PullMessageRequestHeader};
 
 use crate::fake_api::{FakeApi, Fault};
 use crate::rig::{GROUPS, Rig, TOPICS, TestBroker, refuse_all, resource, topic, unused_address};
@@ -110,6 +111,33 @@ async fn the_queue_of_a_library_is_adopted_with_its_jobs() {
     reconcile(&rig).await;
     assert_eq!(rig.api.get(QUEUES, NAME).unwrap()["status"]["waiting"], 1);
     assert_eq!(rig.api.get(QUEUES, NAME).unwrap()["status"]["warnings"], Value::Null);
+}
+
+#[tokio::test]
+async fn the_status_warns_of_a_consumer_that_pulls() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    apply(&rig, json!({})).await;
+    let header = PullMessageRequestHeader {
+        consumer_group: NAME.into(),
+        topic: NAME.into(),
+        max_msg_nums: 1,
+        sys_flag: PullMessageRequestHeader::SUBSCRIPTION,
+        ..Default::default()
+    };
+    let pull = Command::request(request::PULL_MESSAGE).with_header(&header);
+    broker.broker.handle(&Peer::local(), pull).await;
+    // The first round records the pull, and the second warns of it.
+    for _ in 0..2 {
+        rig.count_groups().await;
+    }
+    rig.group(NAME).await;
+    reconcile(&rig).await;
+    let status = rig.api.get(QUEUES, NAME).unwrap()["status"].take();
+    assert_eq!(status["warnings"][0]["reason"], "PullingConsumer");
+    for text in [status["warnings"].to_string(), status["conditions"].to_string()] {
+        assert!(text.contains("setClientRebalance(false)"), "{text}");
+    }
 }
 
 #[tokio::test]

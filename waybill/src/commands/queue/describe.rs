@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use waybill_protocol::blocked::{Backlog, Explanation, ReasonCount};
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
+use waybill_protocol::internal::job_queue::PULL_WARNING;
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -28,13 +29,19 @@ struct Description<'a> {
     /// Why jobs wait.
     reasons: &'a [ReasonCount],
     workers: &'a BTreeMap<String, Member>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [&'a str],
 }
 
 pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> {
     let name = &args.name;
     let results = args.address.each(async |broker| ask(broker, name).await).await?;
     let (mut parts, mut members, mut backlogs) = (Vec::new(), Members::default(), Vec::new());
+    let mut warnings: &[&str] = &[];
     for (_, (part, detail, backlog)) in results.found {
+        if !detail.bypassed.is_empty() {
+            warnings = &[PULL_WARNING];
+        }
         parts.push(part);
         members.add(&detail);
         backlogs.extend(backlog);
@@ -42,8 +49,10 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     let backlog = Backlog::over_brokers(&backlogs);
     let reasons = backlog.topics.get(name).map(|it| it.reasons()).unwrap_or_default();
     for queue in &join(parts.into_iter()) {
-        output::print(format, &Description { queue, reasons, workers: &members.by_id }, |_| {
+        let description = Description { queue, reasons, workers: &members.by_id, warnings };
+        output::print(format, &description, |_| {
             let mut blocks = vec![counts(queue)];
+            blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
             blocks.extend(reasons.iter().map(|jobs| in_queue_commands(count_text(jobs, name))));
             blocks.extend([workers(&members, &backlog), settings(&queue.group, &members)]);
             blocks.join("\n\n")

@@ -1,7 +1,7 @@
 //! One job queue: its jobs, workers and settings.
 
 use maud::{Markup, html};
-use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::job_queue::{PULL_WARNING, is_queue_group};
 
 use super::group::GroupView;
 use super::job::capitalized;
@@ -42,6 +42,9 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let subject = Subject::Group(name.clone());
     let content = html! {
         (notices.unwrap_or_default())
+        @if view.parts.iter().any(|(_, detail)| !detail.bypassed.is_empty()) {
+            p { span.badge.warn { "Pulled" } " " (PULL_WARNING) }
+        }
         (jobs)
         div.tiles { @for (metric, label) in PLOTS { (tile(visit, &subject, metric, label)) } }
         div.columns { div { (workers(&view)) } div { (card("Settings", change, settings)) } }

@@ -8,6 +8,7 @@ mod http;
 mod logins;
 pub(crate) mod managed;
 mod origins;
+mod pulled_queues;
 mod repeats;
 mod results;
 mod rig;

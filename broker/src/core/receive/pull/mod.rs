@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
+use waybill_protocol::internal::job_queue::{PULL_WARNING, is_queue_group};
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
@@ -22,6 +24,7 @@ use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::expired::ExpiredJobs;
 use crate::core::state::filter::Filter;
+use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
@@ -34,6 +37,9 @@ use waybill_store::{Admit, Keyspace};
 ///
 /// Both waits are rare, and a signal would make every ack more expensive.
 const RECHECK_MS: i64 = 100;
+
+/// Interval between warnings about a job queue from which a consumer pulls.
+const PULL_LOGGED_EVERY_MS: i64 = 600_000;
 
 /// Long waits end at multiples of this time, so that idle consumers wake the broker together.
 const ALIGNMENT_MS: u64 = 250;
@@ -267,6 +273,12 @@ impl Receiver {
             }
             // The response does not confirm the commit, which the client repeats anyway.
             self.submit_position(&group_topic, queue, &changes);
+            if pull.topic == pull.group
+                && is_queue_group(&group.config.attributes)
+                && ledger.is_pulled(args.now_ms)
+            {
+                warn_of_pull(&group_topic, args.now_ms);
+            }
             outcome
         };
         let (status, offsets, next) = match outcome {
@@ -298,6 +310,14 @@ impl Receiver {
             body: body.freeze(),
             away: source.away(),
         })
+    }
+}
+
+/// Logs, now and then, that a consumer pulls from a job queue. The caller holds the ledger's lock.
+fn warn_of_pull(of: &GroupTopic, now_ms: i64) {
+    if now_ms.saturating_sub(of.pull_logged_ms.load(Ordering::Relaxed)) >= PULL_LOGGED_EVERY_MS {
+        of.pull_logged_ms.store(now_ms, Ordering::Relaxed);
+        warn!(queue = of.group_name, "{PULL_WARNING}");
     }
 }
 

@@ -28,6 +28,12 @@ pub const UNIQUE_KEY: &str = "uniqueKey";
 pub const DELAY_MAX_MS: i64 = 366 * DAY_MS;
 /// The field of SEND_ONCE that says that the sidecar knows of other brokers.
 pub const HAS_OTHER_BROKERS: &str = "hasOtherBrokers";
+/// The warning about a job queue whose broker reports settings that consumers bypass by pulling.
+pub const PULL_WARNING: &str = "A RocketMQ consumer pulls from this job queue, so the broker cannot \
+    see its work: a running job reads as waiting, a job that has succeeded or is retrying reads as \
+    finished, limits do not apply, and one instance gets all jobs of a priority. Let it use POP: \
+    call setClientRebalance(false) on the consumer, and set defaultMessageRequestMode: POP on the \
+    brokers.";
 
 const DAY_MS: i64 = 86_400_000;
 const KEEP_FAILED_MS: i64 = 30 * DAY_MS;
