@@ -68,6 +68,8 @@ impl Topic {
 #[derive(Default)]
 struct GroupRules {
     retries: Option<RetrySchedule>,
+    /// 0 while the server has named none.
+    max_attempts: u32,
     is_ordered: bool,
 }
 
@@ -76,6 +78,9 @@ impl GroupRules {
         let Some(Command::Settings(settings)) = command.command else { return };
         if let Some(v2::settings::PubSub::Subscription(subscription)) = &settings.pub_sub {
             self.is_ordered = subscription.fifo();
+        }
+        if let Some(policy) = &settings.backoff_policy {
+            self.max_attempts = u32::try_from(policy.max_attempts).unwrap_or(0);
         }
         if let Some(retries) = retry_schedule(settings) {
             self.retries = Some(retries);
@@ -149,6 +154,11 @@ impl PushConsumer {
     /// Returns whether one receive can bring messages that must not run together.
     pub(crate) fn is_ordered(&self) -> bool {
         self.rules.borrow().is_ordered
+    }
+
+    /// Returns whether a job is known to get another attempt if this one fails.
+    pub(crate) fn has_retry(&self, delivery: &Delivery) -> bool {
+        delivery.attempt < self.rules.borrow().max_attempts
     }
 
     /// Receives from the topic with this index. The result is empty if the long poll times out.

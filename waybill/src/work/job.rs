@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -11,6 +12,7 @@ use waybill_protocol::grpc::v2;
 
 use super::command;
 use super::ending::{Ending, Outcome, Trouble};
+use super::gateway::GatewayDoubt;
 use super::handler::Handler;
 use super::input::Input;
 use super::process::Program;
@@ -55,6 +57,7 @@ pub(super) struct JobContext {
     pub(super) has_checked_options: AtomicBool,
     /// The rest of [`EXCUSED_JOBS`] since the last success; 0 before the first.
     pub(super) excuses: AtomicU32,
+    pub(super) gateway: Mutex<GatewayDoubt>,
 }
 
 impl JobContext {
@@ -109,13 +112,31 @@ impl JobContext {
     fn blame_job(&self, delivery: &Delivery, ending: &mut Ending) {
         use Ordering::Relaxed;
         let use_excuse = || self.excuses.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        let is_bad_gateway = ending.trouble == Some(Trouble::BadGateway);
+        if is_bad_gateway {
+            self.gateway.lock().record_bad_gateway(&delivery.message_id);
+        }
         if ending.outcome == Outcome::Succeeded {
             self.excuses.store(EXCUSED_JOBS, Relaxed);
+            self.gateway.lock().record_success();
+        } else if is_bad_gateway && self.consumer.has_retry(delivery) {
+            // The worker need not pause, since it can spare the job's retries.
+            ending.trouble = None;
         } else if ending.trouble.is_some_and(Trouble::is_ambiguous)
             && (delivery.attempt > 1 || use_excuse().is_ok())
         {
             ending.trouble = None;
         }
+    }
+
+    /// Returns the time for which a job must be snoozed instead of beginning now.
+    pub(super) fn postponement(&self, delivery: &Delivery) -> Option<Duration> {
+        if delivery.attempt > 1 { self.gateway.lock().postpone_retry(Instant::now()) } else { None }
+    }
+
+    /// Snoozes a job that has not begun.
+    pub(super) async fn postpone(&self, delivery: &Delivery, delay: Duration) -> JobResult {
+        self.report(delivery, Ending::new(Outcome::Snoozed(Some(delay)))).await
     }
 
     /// Releases a job that has not begun.

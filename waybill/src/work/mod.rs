@@ -8,11 +8,13 @@
 //! - `command`: a job as a program, with its `process` group, its `output` and the `reaper`
 //! - `guard`: stops those groups if the worker is killed
 //! - `handler`: a job as a request to a web server
+//! - `gateway`: the retries that wait while that server's proxy may lack its application
 //! - `pod`: the settings of an injected worker, and its port for the `kubelet`
 //! - `signals`: the requests to stop
 
 mod command;
 mod ending;
+mod gateway;
 mod guard;
 mod handler;
 mod input;
@@ -211,6 +213,7 @@ impl Args {
             unchecked_warning: std::sync::Once::new(),
             has_checked_options: false.into(),
             excuses: 0.into(),
+            gateway: parking_lot::Mutex::default(),
         };
         let max_jobs = self.max_jobs.map(|max| max as usize);
         let quota = Quota::new(Instant::now(), self.topics.len(), max_jobs, self.idle_timeout);

@@ -246,6 +246,10 @@ impl Worker {
                 && (index == 0 || !is_ordered)
                 && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
             {
+                if let Some(delay) = context.postponement(&delivery) {
+                    self.jobs.spawn(async move { context.postpone(&delivery, delay).await });
+                    continue;
+                }
                 self.quota.start_job();
                 self.jobs.spawn(async move { context.run(&delivery, message, permit).await });
             } else {

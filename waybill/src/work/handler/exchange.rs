@@ -132,6 +132,12 @@ impl<'a> Exchange<'a> {
         *self.hang_up.lock() = None;
         match read {
             Ok(ending) if ending.trouble == Some(Trouble::BadGateway) => {
+                // A series of these is no crash, and the wait for one would slow every job down.
+                if self.context.gateway.lock().is_in_doubt()
+                    && !self.context.signalled.is_cancelled()
+                {
+                    return ending;
+                }
                 // Jobs that crash the application at once would otherwise fail together to the end.
                 let may_have_run =
                     is_retry || self.handler.ready_path.is_some() || began.elapsed() > TOGETHER;
@@ -183,7 +189,8 @@ impl<'a> Exchange<'a> {
         if self.context.is_stopping().await {
             Ending::new(Outcome::Interrupted)
         } else if may_have_run && self.handler.breaks.has_other(at) {
-            Ending { outcome: Outcome::Crashed, trouble: Some(Trouble::Crash), ..failure }
+            let trouble = failure.trouble.or(Some(Trouble::Crash));
+            Ending { outcome: Outcome::Crashed, trouble, ..failure }
         } else {
             failure
         }

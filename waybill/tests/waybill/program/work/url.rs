@@ -328,6 +328,56 @@ fn requests_that_break_together_cost_no_attempt_and_then_run_alone() {
 }
 
 #[test]
+fn answers_of_502_hold_up_no_good_job() {
+    for concurrency in ["1", "2"] {
+        let shop = Shop::open(&["--retry-delays", "2h"]);
+        shop.send_lines("jobs", (0..20).map(|_number| json!({"body": "bad"})));
+        shop.send(&["good"]);
+        let (handler, worker) = shop.handler(&["--concurrency", concurrency]);
+        while let request = handler.next()
+            && request.body == "bad"
+        {
+            request.answer("502 Source Is Down", "");
+            assert!(!worker.log().contains("pausing"));
+        }
+    }
+}
+
+#[test]
+fn a_proxy_without_its_application_spares_the_retries_of_the_backlog() {
+    let shop = Shop::open(&["--retry-max-times", "1", "--retry-delays", "1s"]);
+    shop.send_lines("jobs", (0..20).map(|number| json!({"body": number.to_string()})));
+    let began = std::time::Instant::now();
+    let (handler, worker) = shop.handler(&[]);
+    let mut failed_for_good = BTreeSet::new();
+    let mut spaced_retries = 0;
+    while spaced_retries < 3 {
+        let is_in_doubt = worker.log().contains("spacing out retries");
+        let request = handler.next();
+        if request.headers["Waybill-Attempt"] == "2" {
+            failed_for_good.insert(request.body.clone());
+            spaced_retries += usize::from(is_in_doubt);
+        }
+        request.answer("502 Bad Gateway", "");
+    }
+    assert!(began.elapsed().as_secs() >= 3, "gaps of 1 s and 2 s");
+    for _ in failed_for_good.len()..20 {
+        let request = handler.next();
+        assert!(!failed_for_good.contains(&request.body));
+        request.answer("200 OK", "");
+    }
+}
+
+#[test]
+fn without_retries_a_502_pauses_the_worker() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    shop.send(&["a"]);
+    let (handler, worker) = shop.handler(&[]);
+    handler.next().answer("502 Bad Gateway", "");
+    worker.until_logged("a proxy cannot reach the application, pausing");
+}
+
+#[test]
 fn an_application_that_is_not_ready_gets_no_job() {
     let shop = Shop::open(&["--retry-max-times", "0"]);
     shop.send(&["a"]);
