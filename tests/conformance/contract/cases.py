@@ -178,19 +178,23 @@ class Cases:
 
     def sick(self):
         scene, backlog = self.scene, [f"backlog-{number}" for number in range(30)]
-        self.create_group("--retry-max-times 2 --retry-delays 5s")
+        self.create_group("--retry-max-times 2 --retry-delays 1s")
         self.busy_worker("sound", "other")
         for job in backlog:
             scene.send(job)
         scene.let_pass(2)  # The sidecar reports a new worker within a second.
         self.kind(scene, "sick", self.route())
-        scene.begin("backlog", 7)
+        # The jobs might be bad ones, so each gets its first attempt while the sound worker is busy.
+        for job in backlog:
+            scene.begin(job)
+        scene.let_pass(3)  # Both retries of every job would have run by now.
         self.finish("other")
         for job in backlog:
             scene.reaches(job)
         assert "jobs in a row" in scene.admin(f"group describe {scene.group}")
-        failures = sum(event.worker == "sick" for event in scene.events("begin", "backlog"))
-        return "others take over" if failures <= len(backlog) / 2 else f"{failures} attempts fail"
+        begun = scene.events("begin", "backlog")
+        retries = sum(event.worker == "sick" and event.attempt > 1 for event in begun)
+        return "others take over" if retries <= len(backlog) / 2 else f"{retries} retries fail"
 
     def poison(self):
         scene, neighbours = self.scene, [f"neighbour-{number}" for number in range(3)]

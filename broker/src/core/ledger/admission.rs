@@ -36,8 +36,36 @@ pub struct Facts {
     pub may_dead_letter: bool,
     /// Present if the receiving client is just back from an outage.
     pub spared: Option<Box<SparedJobs>>,
-    /// The time for which the receiving client, after its failures, leaves a last retry to others.
-    pub head_start_ms: Option<i64>,
+    /// The retries that the receiving client, after its failures, leaves to others.
+    pub left_retries: Option<LeftRetries>,
+}
+
+/// The retries that a worker with a streak of failures does not get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeftRetries {
+    /// A job's last one, until it has been due for this time.
+    Last {
+        /// The time for which other members may come for it.
+        head_start_ms: i64,
+    },
+    /// Every one.
+    All,
+}
+
+impl LeftRetries {
+    fn include(self, lease: &Lease, max_attempts: u32, now_ms: i64) -> bool {
+        // Such a row is only turned into a dead letter.
+        if lease.is_exhausted(max_attempts) {
+            return false;
+        }
+        match self {
+            Self::Last { head_start_ms } => {
+                lease.counted() >= max_attempts.saturating_sub(1).max(1)
+                    && now_ms.saturating_sub(lease.deadline_ms()) < head_start_ms
+            }
+            Self::All => lease.counted() > 0,
+        }
+    }
 }
 
 impl Facts {
@@ -65,7 +93,7 @@ impl Default for Facts {
             max_attempts: u32::MAX,
             may_dead_letter: true,
             spared: None,
-            head_start_ms: None,
+            left_retries: None,
         }
     }
 }
@@ -240,10 +268,8 @@ impl Allowance {
         if load.holder.leased >= holder_max {
             return Err(Blocked::Suspect);
         }
-        if let (Some(head_start_ms), Candidate::Row(lease)) = (facts.head_start_ms, candidate)
-            && lease.counted() >= facts.max_attempts.saturating_sub(1).max(1)
-            && !lease.is_exhausted(facts.max_attempts)
-            && queue.clock_ms().saturating_sub(lease.deadline_ms()) < head_start_ms
+        if let (Some(left), Candidate::Row(lease)) = (facts.left_retries, candidate)
+            && left.include(lease, facts.max_attempts, queue.clock_ms())
         {
             return Err(Blocked::FailingWorker);
         }

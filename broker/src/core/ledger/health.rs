@@ -5,11 +5,17 @@
 //! failing, such a worker gets one *trial* job at a time, after growing pauses. Without one, a
 //! pause would save no job and only prolong a run of bad ones.
 //!
-//! Until then, the worker would use up the retries of its first few jobs. So from its first failure
-//! on, it takes a job's last retry only if it finds nothing else and no other member comes for it.
+//! Nor does a pause help while the other members are busy, perhaps for hours: a run of bad jobs
+//! would hold up the good ones behind it. So once the queue *stands still*, the worker goes on with
+//! first attempts, and leaves only the retries. That ends when another member receives a job.
+//!
+//! Before it is failing, a worker would use up the retries of its first few jobs. So from its first
+//! failure on, it takes a job's last retry only if it finds nothing else and no other member comes
+//! for it.
 
 use std::collections::BTreeMap;
 
+use super::admission::LeftRetries;
 use super::types::Lease;
 
 /// The jobs in a row after which a worker is failing.
@@ -19,6 +25,9 @@ const PAUSES_MS: [i64; 6] = [0, 250, 1_000, 4_000, 16_000, 30_000];
 /// The time for an idle member to receive a last retry. A worker that is probably sound must not
 /// idle for much longer beside a job.
 const HEAD_START_MS: i64 = 300;
+/// The queue stands still if no other member receives a job for this long after a failing worker
+/// was refused one. A member with a free slot, or with short jobs, comes sooner.
+const STANDSTILL_MS: i64 = 1_500;
 /// A job that runs this much longer than twice the slowest failure counts as a success. A healthy
 /// worker would otherwise have one slot for as many hours as its trial takes.
 const OUTLASTED_MS: i64 = 10_000;
@@ -36,11 +45,17 @@ struct Streak {
     began_ms: i64,
     failed_ms: i64,
     longest_run_ms: i64,
+    /// The first time that it was refused a job since a sound member has received one.
+    refused_ms: Option<i64>,
 }
 
 impl Streak {
     fn is_failing(&self) -> bool {
         self.jobs >= FAILED_JOBS_MIN
+    }
+
+    fn stands_still(&self, now_ms: i64) -> bool {
+        self.refused_ms.is_some_and(|refused_ms| now_ms - refused_ms >= STANDSTILL_MS)
     }
 }
 
@@ -51,18 +66,21 @@ pub(in crate::core) enum Backoff {
     Caution,
     /// It gets no job, because its pause or its trial has not ended.
     Wait,
+    /// It would have to wait, but the queue stands still. It gets no retry.
+    FirstAttempts,
     /// It gets one job. After a failed trial, that is no job's last retry.
     Trial { follows_failed_trial: bool },
 }
 
 impl Backoff {
-    /// Returns the time for which a last retry that is due is left to other members.
-    pub(in crate::core) fn head_start_ms(self, may_find_other_job: bool) -> i64 {
+    /// Returns the retries that are left to other members.
+    pub(in crate::core) fn left_retries(self, may_find_other_job: bool) -> LeftRetries {
         match self {
+            Self::FirstAttempts => LeftRetries::All,
             Self::Caution | Self::Trial { follows_failed_trial: false } if !may_find_other_job => {
-                HEAD_START_MS
+                LeftRetries::Last { head_start_ms: HEAD_START_MS }
             }
-            _ => i64::MAX,
+            _ => LeftRetries::Last { head_start_ms: i64::MAX },
         }
     }
 }
@@ -88,8 +106,11 @@ impl Streaks {
         }
         let first = Streak { began_ms: lease.pop_time_ms, ..Streak::default() };
         let streak = self.0.entry(lease.holder).or_insert(first);
-        // Jobs that ran together lengthen the pause only once.
-        if streak.is_failing() && lease.pop_time_ms >= streak.failed_ms {
+        if is_first_attempt && streak.stands_still(now_ms) {
+            // Or a dozen bad jobs would hold up every retry for the longest pause.
+            streak.failed_trials = streak.failed_trials.max(1);
+        } else if streak.is_failing() && lease.pop_time_ms >= streak.failed_ms {
+            // Jobs that ran together lengthen the pause only once.
             streak.failed_trials = (streak.failed_trials + 1).min(PAUSES_MS.len() - 1);
         }
         streak.jobs = streak.jobs.saturating_add(is_first_attempt.into());
@@ -99,6 +120,20 @@ impl Streaks {
 
     pub(in crate::core) fn record_success(&mut self, holder: u32) {
         self.0.remove(&holder);
+    }
+
+    /// Records that a failing worker was refused a job that is due.
+    pub(in crate::core) fn record_refusal(&mut self, now_ms: i64, holder: u32) {
+        if let Some(streak) = self.0.get_mut(&holder) {
+            streak.refused_ms.get_or_insert(now_ms);
+        }
+    }
+
+    /// Records that a member that does not back off has received a job.
+    pub(in crate::core) fn record_delivery(&mut self) {
+        for streak in self.0.values_mut() {
+            streak.refused_ms = None;
+        }
     }
 
     /// Records that all members are failing, so that none has a long pause when the cause ends.
@@ -156,12 +191,18 @@ impl Streaks {
         &self,
         now_ms: i64,
         holder: u32,
+        max_attempts: u32,
         mut running: impl Iterator<Item = &'a Lease>,
     ) -> Option<Backoff> {
         let streak = self.0.get(&holder).filter(|streak| streak.is_failing())?;
         let waits = now_ms < streak.failed_ms + PAUSES_MS.get(streak.failed_trials)?
             || running.any(|lease| lease.pop_time_ms >= streak.began_ms);
-        let follows_failed_trial = streak.failed_trials > 0;
-        Some(if waits { Backoff::Wait } else { Backoff::Trial { follows_failed_trial } })
+        // Without retries, each failed first attempt is a dead letter.
+        let may_go_on = max_attempts > 1 && streak.stands_still(now_ms);
+        Some(match (waits, may_go_on) {
+            (false, _) => Backoff::Trial { follows_failed_trial: streak.failed_trials > 0 },
+            (true, true) => Backoff::FirstAttempts,
+            (true, false) => Backoff::Wait,
+        })
     }
 }

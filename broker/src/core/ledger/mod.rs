@@ -63,7 +63,7 @@ use std::ops::Range;
 use waybill_schedule::Rotation;
 
 pub(in crate::core) use admission::Candidate;
-pub use admission::{Allowance, Facts, GroupUsage, admit};
+pub use admission::{Allowance, Facts, GroupUsage, LeftRetries, admit};
 pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;

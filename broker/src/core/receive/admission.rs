@@ -82,7 +82,7 @@ impl Receiver {
             max_attempts: max_attempts(group),
             may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),
             spared: None,
-            head_start_ms: None,
+            left_retries: None,
         }
     }
 

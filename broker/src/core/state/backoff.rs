@@ -1,10 +1,13 @@
 //! Applies the [rule about failing workers](crate::core::ledger::health) to a group's members.
 
+use std::sync::atomic::Ordering;
+
 use parking_lot::MutexGuard;
 
 use super::State;
 use super::group_topic::GroupTopic;
 use super::health::HealthTable;
+use crate::core::ledger::LeasedBatch;
 use crate::core::ledger::health::Backoff;
 
 /// The time for which the result of a walk over all members, or all streaks, stands.
@@ -71,8 +74,31 @@ impl State {
         let now_ms = self.now();
         let leases = ledger.of_holder(holder).map(|(.., lease)| lease);
         let running = leases.filter(|lease| lease.is_leased(now_ms));
-        let backoff = of.health.table.lock().streaks.backoff(now_ms, holder, running)?;
+        let max_attempts = of.max_attempts.load(Ordering::Relaxed);
+        let backoff =
+            of.health.table.lock().streaks.backoff(now_ms, holder, max_attempts, running)?;
         Some((backoff, Some(trial)))
+    }
+
+    /// Records whether the queue moves, from a pick that was made under `backoff`.
+    #[cold]
+    pub(in crate::core) fn record_pick(
+        &self,
+        of: &GroupTopic,
+        client: Option<&str>,
+        backoff: Option<Backoff>,
+        batch: &LeasedBatch,
+    ) {
+        match backoff {
+            None | Some(Backoff::Caution) if !batch.messages.is_empty() => {
+                of.health.table.lock().streaks.record_delivery();
+            }
+            Some(Backoff::Wait) if batch.is_left_to_others => {
+                let holder = self.holders.find(client);
+                of.health.table.lock().streaks.record_refusal(self.now(), holder);
+            }
+            _ => {}
+        }
     }
 
     /// Returns whether a retry is due, and another member has failed fewer jobs in a row.

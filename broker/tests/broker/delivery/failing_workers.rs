@@ -13,11 +13,17 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// Returns a group with one retry, in which `sound` works on a job and `jobs` more wait.
 async fn backlog(jobs: usize) -> Rig {
+    backlog_in(group(1), jobs).await
+}
+
+fn group(retry_max_times: i32) -> SubscriptionGroupConfig {
+    SubscriptionGroupConfig { group_name: "g".into(), retry_max_times, ..Default::default() }
+}
+
+async fn backlog_in(group: SubscriptionGroupConfig, jobs: usize) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 1).await;
-    let (group_name, retry_max_times) = ("g".into(), 1);
-    rig.group_with(SubscriptionGroupConfig { group_name, retry_max_times, ..Default::default() })
-        .await;
+    rig.group_with(group).await;
     for number in 0..=jobs {
         rig.send("t", &number.to_string()).await;
     }
@@ -159,4 +165,52 @@ async fn a_last_retry_waits_only_for_a_worker_that_has_failed_fewer_jobs() {
     fail(&rig, "sick", 2, 0).await;
     assert!(receive(&rig, "sick", 8).await.is_empty());
     assert_eq!(receive(&rig, "sound", 8).await.len(), 2);
+}
+
+/// Lets `doubted` fail eight jobs, and then wait until the queue stands still.
+async fn stand_still(rig: &Rig, delay_ms: i64) {
+    assert_eq!(fail(rig, "doubted", 5, delay_ms).await, 5);
+    for pause_ms in [0, 250, 1_000] {
+        rig.clock.advance(pause_ms);
+        assert_eq!(fail(rig, "doubted", 8, delay_ms).await, 1);
+    }
+    for wait_ms in [1_499, 1] {
+        assert!(receive(rig, "doubted", 8).await.is_empty());
+        rig.clock.advance(wait_ms);
+    }
+}
+
+#[tokio::test]
+async fn beside_a_busy_worker_first_attempts_go_on_and_retries_wait() {
+    let attributes = [("waybill.fairness.key".into(), "tenant".into())].into();
+    for group in [group(3), SubscriptionGroupConfig { attributes, ..group(3) }] {
+        let rig = backlog_in(group, 30).await;
+        // These retries are due from the standstill on.
+        stand_still(&rig, 3_000).await;
+        for expected in [8, 8, 6, 0] {
+            let jobs = receive(&rig, "doubted", 8).await;
+            assert_eq!(Vec::from_iter(jobs.iter().map(Got::attempt)), vec![1; expected]);
+            for job in &jobs {
+                report(&rig, job, JobOutcome::Retry { delay_ms: Some(0) }.into()).await;
+            }
+        }
+        rig.clock.advance(3_000);
+        assert_eq!(receive(&rig, "sound", 32).await.len(), 30);
+    }
+}
+
+#[tokio::test]
+async fn the_pause_applies_again_once_the_other_worker_receives() {
+    let rig = backlog(30).await;
+    stand_still(&rig, HOUR_MS).await;
+    assert_eq!(fail(&rig, "doubted", 8, HOUR_MS).await, 8);
+    assert_eq!(receive(&rig, "sound", 1).await.len(), 1);
+    assert!(receive(&rig, "doubted", 8).await.is_empty());
+}
+
+#[tokio::test]
+async fn without_retries_the_pause_holds_beside_a_busy_worker() {
+    let rig = backlog_in(group(0), 30).await;
+    stand_still(&rig, HOUR_MS).await;
+    assert!(receive(&rig, "doubted", 8).await.is_empty());
 }

@@ -3,6 +3,7 @@
 //! Brokers that may have messages are asked in order, without waiting, and the others are watched.
 //! A single broker is the case in which the pop itself may wait.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -207,7 +208,12 @@ impl PopSource for RoutedSource<'_> {
         let Some(search) = &mut self.search else { return Ok(None) };
         let answer = match permit {
             Some(permit) => search.pop_by_plan(poll, &request, permit).await?,
-            None => search.pop_chosen(&request, self.ages).await?,
+            None => match search.pop_chosen(&request, self.ages).await? {
+                Some(refused) if refused.status == PopStatus::Draining => {
+                    Some(Box::pin(search.pop_any(&request)).await.unwrap_or(refused))
+                }
+                answer => answer,
+            },
         };
         if answer.as_ref().is_none_or(|popped| popped.status != PopStatus::Draining) {
             return Ok(answer);
@@ -326,6 +332,28 @@ impl BrokerSearch {
         Ok(None)
     }
 
+    /// Asks each broker for a job, after one has refused the consumer.
+    ///
+    /// A broker that leaves its retries to sound workers keeps announcing them. A worker that has
+    /// failed some jobs would come back to it every time, and miss the new jobs of the others.
+    async fn pop_any(&self, request: &Arc<PopRequest>) -> Option<PopResult> {
+        let brokers = self.route.readable_brokers();
+        if brokers.len() < 2 {
+            return None;
+        }
+        let in_order = brokers.iter().cycle().skip(self.first % brokers.len()).take(brokers.len());
+        for broker in in_order.filter(|broker| !self.receiver.has_failed(broker)) {
+            let answer = self.service.pop_at_once(broker, request, None).await;
+            self.record_answer(broker, request, &answer);
+            // A failure may have used up the time of the receive.
+            let popped = answer.ok()?;
+            if popped.status == PopStatus::Found {
+                return Some(popped);
+            }
+        }
+        None
+    }
+
     /// Tries the brokers, the most deserving first, and watches those that have nothing.
     async fn pop_by_plan(
         &mut self,
@@ -337,8 +365,13 @@ impl BrokerSearch {
         let brokers = route.readable_brokers();
         let order = permit.order();
         let mut refusal = None;
+        // The brokers that give this consumer nothing, with their answers.
+        let mut withholding = BTreeMap::new();
         let (mut steps, mut may_refresh) = (permit.loads.steps(brokers, order).into_iter(), true);
         while let Some(Step { source: broker, before }) = steps.next() {
+            if withholding.contains_key(broker) {
+                continue;
+            }
             let hides_levels = before.level > 0;
             let cluster = permit.loads.view_for(broker).in_order(order).before(before);
             permit.record_request(broker);
@@ -349,9 +382,9 @@ impl BrokerSearch {
                     permit.record_delivery(popped.messages.len(), popped.usage.take());
                     return Ok(Some(popped));
                 }
+                // It may only leave its retries to sound workers, while the next has new jobs.
                 Ok(popped) if popped.status == PopStatus::Draining => {
-                    permit.record_empty(Shortfall::Nothing);
-                    return Ok(Some(popped));
+                    withholding.insert(broker, popped);
                 }
                 // The next broker may find the limit lifted, and deliver a worse job.
                 Ok(popped) if popped.shortfall.ends_turn() => {
@@ -375,6 +408,9 @@ impl BrokerSearch {
                 Err(error) => refusal = Some(error),
             }
             permit.record_empty(Shortfall::Nothing);
+        }
+        if let Some((_broker, refused)) = withholding.pop_first() {
+            return Ok(Some(refused));
         }
         if let Some(refusal) = refusal {
             self.reroute(&request.topic, refusal).await?;

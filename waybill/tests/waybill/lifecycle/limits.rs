@@ -1,5 +1,6 @@
 //! A group's limits, priorities and fair shares, over real brokers and sidecars.
 
+mod failing;
 mod oldest;
 
 use std::sync::Arc;

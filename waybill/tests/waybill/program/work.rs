@@ -403,7 +403,8 @@ fn a_script_that_lacks_a_command_slows_the_worker_down() {
 
 #[test]
 fn a_failing_worker_leaves_the_backlog_to_a_sound_one_and_is_named() {
-    let shop = Shop::open(&["--retry-delays", "2h"]);
+    // With retries, it would go on with first attempts while the sound one is busy.
+    let shop = Shop::open(&["--retry-max-times", "0"]);
     shop.send(&["long"]);
     let _sound = shop.script(&[], GATED);
     shop.until_started(&["long 1"]);
@@ -419,6 +420,18 @@ fn a_failing_worker_leaves_the_backlog_to_a_sound_one_and_is_named() {
     shop.dir.file("repaired", "");
     until("it works off the backlog", || shop.read("tries").len() == 40);
     assert!(!view().contains("jobs in a row"));
+}
+
+#[test]
+fn bad_jobs_do_not_stall_the_only_free_worker() {
+    let shop = Shop::open(&["--retry-delays", "2h"]);
+    shop.send(&["long"]);
+    let _busy = shop.script(&[], GATED);
+    shop.until_started(&["long 1"]);
+    shop.send_lines("jobs", (0..20).map(|_number| json!({"body": "bad"})));
+    shop.send(&["good"]);
+    let _free = shop.script(&[], r#"test "$(cat)" = good && echo >>good"#);
+    until("the good job runs", || !shop.read("good").is_empty());
 }
 
 #[test]

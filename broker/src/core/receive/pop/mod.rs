@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::sessions::is_session;
-use waybill_schedule::Shortfall;
+use waybill_schedule::{Cutoff, Shortfall};
 
 use self::answer::PopAnswer;
 use self::request::Pop;
@@ -297,10 +297,11 @@ impl<'a> PopPoll<'a> {
             arms_timer: !self.is_observer() && pop.single_queue().is_none(),
         };
         let of = &*resolved.group_topic;
-        let backoff =
-            if of.health.has_streaks() { receiver.state.backoff(of, demand.client) } else { None };
-        if let Some((backoff, _)) = &backoff {
-            restrict(*backoff, scan, &mut facts, &mut demand);
+        let has_streaks = of.health.has_streaks();
+        let backoff = if has_streaks { receiver.state.backoff(of, demand.client) } else { None };
+        let restriction = backoff.as_ref().map(|(backoff, _trial)| *backoff);
+        if let Some(backoff) = restriction {
+            restrict(backoff, scan, &mut facts, &mut demand);
         }
         let limiter = OnceCell::new();
         let mut usage = LockedUsage::new(receiver, resolved, &facts, cluster, &limiter);
@@ -308,12 +309,20 @@ impl<'a> PopPoll<'a> {
         if mode == Mode::Lease {
             usage.give_way(&mut allowance, demand.max);
         }
+        if restriction == Some(Backoff::FirstAttempts) {
+            // The older jobs of other brokers may be retries, which this worker would not get.
+            allowance.before = Cutoff::default();
+        }
         let mut pick = receiver.pick(resolved, &demand, &allowance)?;
         if cluster.is_some() && pick.batch.is_group_limited {
             pick.shortfall = allowance.shortfall();
         }
-        if let Some((backoff, _)) = &backoff {
-            pick.is_backing_off = *backoff == Backoff::Wait || pick.batch.is_left_to_others;
+        if let Some(backoff) = restriction {
+            pick.is_backing_off = matches!(backoff, Backoff::Wait | Backoff::FirstAttempts)
+                || pick.batch.is_left_to_others;
+        }
+        if has_streaks {
+            receiver.state.record_pick(of, demand.client, restriction, &pick.batch);
         }
         // Its view of the throttles would make the charge copy them.
         drop(allowance);
@@ -363,9 +372,9 @@ impl<'a> PopPoll<'a> {
 #[cold]
 fn restrict(backoff: Backoff, scan: Scan, facts: &mut Facts, demand: &mut Demand<'_>) {
     demand.arms_timer = false;
-    facts.head_start_ms = Some(backoff.head_start_ms(scan.attempts == 0));
+    facts.left_retries = Some(backoff.left_retries(scan.attempts == 0));
     match backoff {
-        Backoff::Caution => {}
+        Backoff::Caution | Backoff::FirstAttempts => {}
         Backoff::Wait => facts.closed = Some(Blocked::FailingWorker),
         Backoff::Trial { .. } => {
             demand.max = 1;
