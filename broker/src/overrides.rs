@@ -105,7 +105,16 @@ impl Overrides {
             config = serde_json::from_value(values.into())
                 .map_err(|error| Invalid::new(key, error.to_string()))?;
         }
+        config.threshold_counts_retries = self.threshold_counts_retries();
         config.validate().map(|()| config)
+    }
+
+    /// Applies the file's rule to the overrides too: a key that a tool has set counts as set.
+    fn threshold_counts_retries(&self) -> bool {
+        let bounds_retries = self.keys.contains_key("maxRetryingMessages")
+            || self.file.max_retrying_messages != BrokerConfig::default().max_retrying_messages;
+        let is_set = self.keys.contains_key("popInflightMessageThreshold");
+        (self.file.threshold_counts_retries || is_set) && !bounds_retries
     }
 }
 

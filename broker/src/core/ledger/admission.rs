@@ -14,7 +14,7 @@ use waybill_schedule::{Cutoff, LeaseLimits, Shortfall, Usage};
 use super::outage::SparedJobs;
 use super::queue::Queue;
 use super::rates::{RateView, limit_of};
-use super::types::{HolderLoad, Lease};
+use super::types::{HolderLoad, InFlightLimit, Lease};
 
 /// The settings and circumstances of one attempt.
 #[derive(Clone, Debug)]
@@ -26,8 +26,10 @@ pub struct Facts {
     /// The leases that pops in progress on other brokers may still add.
     pub claimed: u32,
     /// Limit on live leases per queue. New offsets are read only below this many delivered
-    /// open rows, and below a multiple of it in deferred ones. Released rows count for neither.
+    /// open rows, and below a multiple of it in deferred ones.
     pub in_flight_max: usize,
+    /// Whether released rows count towards that limit, as leases do.
+    pub counts_released: bool,
     /// The broker's limit on released rows, if it is reached.
     pub retry_backlog: Option<NonZeroU32>,
     /// Attempts before a message is dead-lettered; at least 1.
@@ -69,6 +71,11 @@ impl LeftRetries {
 }
 
 impl Facts {
+    #[inline]
+    pub(in crate::core) fn in_flight_limit(&self) -> InFlightLimit {
+        InFlightLimit { max: self.in_flight_max, counts_released: self.counts_released }
+    }
+
     /// Returns the broker's limit on released rows if it keeps this queue from beginning new jobs.
     ///
     /// A queue with few of them goes on, so that one group cannot stop all others.
@@ -89,6 +96,7 @@ impl Default for Facts {
             closed: None,
             claimed: 0,
             in_flight_max: usize::MAX,
+            counts_released: false,
             retry_backlog: None,
             max_attempts: u32::MAX,
             may_dead_letter: true,
@@ -224,12 +232,13 @@ impl Allowance {
         load: &Load,
     ) -> Result<(), Blocked> {
         let facts = &self.facts;
+        let limit = facts.in_flight_limit();
         let mut holder_max = load.holder.max;
         let is_full = match candidate {
             Candidate::Repeated if load.holder.leased < holder_max => return Ok(()),
             Candidate::Repeated => return Err(Blocked::Suspect),
-            Candidate::Unread => queue.is_full(facts.in_flight_max),
-            Candidate::UnreadLite => queue.leased() >= facts.in_flight_max,
+            Candidate::Unread => queue.is_full(limit),
+            Candidate::UnreadLite => queue.in_flight(limit) >= limit.max,
             Candidate::Row(lease) => {
                 if facts.spared.as_ref().is_some_and(|it| it.contains(lease, queue.clock_ms())) {
                     return Err(Blocked::Suspect);
@@ -239,7 +248,7 @@ impl Allowance {
                 } else if !facts.may_dead_letter {
                     return Err(Blocked::StoreUnavailable);
                 }
-                queue.leased() >= facts.in_flight_max
+                queue.in_flight(limit) >= limit.max
             }
         };
         if let Some(reason) = &facts.closed {

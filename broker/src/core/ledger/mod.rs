@@ -437,7 +437,8 @@ impl Ledger {
     ) -> Counts {
         let now = self.tick(now_ms);
         let mut counts = Counts::default();
-        let (in_flight_max, has_groupless) = (facts.in_flight_max, !self.groupless.is_empty());
+        let limit = facts.in_flight_limit();
+        let has_groupless = !self.groupless.is_empty();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let blocked = queue.blocked_rows(has_groupless).saturating_sub(queue.blocked_skipped());
@@ -449,9 +450,9 @@ impl Ledger {
             counts.waiting += queue.resting() as u64;
             let unread = end.saturating_sub(queue.progress.next.max(min));
             counts.lag += queue.open_len() as u64 + queue.lanes.jobs() + unread;
-            if queue.is_full(in_flight_max) || facts.retry_backlog_of(queue).is_some() {
+            if queue.is_full(limit) || facts.retry_backlog_of(queue).is_some() {
                 let again =
-                    if queue.leased() >= in_flight_max { queue.available_rows() } else { 0 };
+                    if queue.in_flight(limit) >= limit.max { queue.available_rows() } else { 0 };
                 counts.limited += unread + queue.unordered_lane_jobs() + again as u64;
                 counts.ready -= again as u64;
             }

@@ -49,10 +49,10 @@ pub(in crate::core) trait WorkSource {
 
     /// Returns an upper bound on the messages that a further pick could lease.
     fn rest(&mut self, ledger: &Ledger, picker: &Picker<'_>) -> u64 {
-        let in_flight_max = picker.allowance.facts.in_flight_max;
+        let limit = picker.allowance.facts.in_flight_limit();
         let mut rest = 0_u64;
         for (_, queue) in ledger.range(picker.request.queues.clone()) {
-            rest = rest.saturating_add(queue.rest(in_flight_max, picker.has_retry_backlog(queue)));
+            rest = rest.saturating_add(queue.rest(limit, picker.has_retry_backlog(queue)));
         }
         rest
     }

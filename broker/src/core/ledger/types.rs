@@ -87,6 +87,14 @@ pub struct Fairness {
     pub has_levels: bool,
 }
 
+/// The limit on a group's unacknowledged messages in one queue.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct InFlightLimit {
+    pub(in crate::core) max: usize,
+    /// Whether released rows count, as leases do.
+    pub(in crate::core) counts_released: bool,
+}
+
 /// A client's number of leases, and the limit that suspects among them impose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderLoad {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::turns::LeaseCount;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::topic::perm;
@@ -78,6 +79,9 @@ impl Receiver {
             closed: None,
             claimed: 0,
             in_flight_max,
+            // A job that waits for its children is snoozed, and must not keep them from beginning.
+            counts_released: self.state.config.load().threshold_counts_retries
+                && !is_queue_group(&group.config.attributes),
             retry_backlog: self.state.retry_backlog(),
             max_attempts: max_attempts(group),
             may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),

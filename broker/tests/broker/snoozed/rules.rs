@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use waybill_protocol::internal::job_queue::{Definition, QueueRequest, Settings};
 use waybill_protocol::job::CHECKPOINT;
 use waybill_protocol::remoting::inspect::{GroupQuery, LeasesQuery};
 
@@ -108,4 +109,61 @@ async fn the_in_flight_limit_counts_running_jobs_and_a_snooze_wakes_its_polls() 
             .await;
     });
     assert_eq!(got(&answer).len(), 1);
+}
+
+/// Returns a broker whose file has these lines.
+fn with_file(yaml: &str) -> Rig {
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    std::fs::write(&file, yaml).unwrap();
+    let read: waybill_broker::BrokerConfig = waybill_ops::config::read(file.path()).unwrap();
+    Rig::with(|config| {
+        config.pop_inflight_message_threshold = read.pop_inflight_message_threshold;
+        config.threshold_counts_retries = read.threshold_counts_retries;
+    })
+}
+
+/// Fails every job that begins, and returns their number.
+async fn fail_all(queue: JobQueue<'_>) -> usize {
+    let mut failed = 0;
+    while let all = queue.receive(2).await
+        && !all.is_empty()
+    {
+        queue.report(&all, |_| JobOutcome::Retry { delay_ms: Some(DELAY_MS) }.into()).await;
+        failed += all.len();
+    }
+    failed
+}
+
+#[tokio::test]
+async fn an_explicit_in_flight_limit_counts_them_and_so_spares_the_backlog() {
+    for kind in KINDS {
+        let rig = with_file("popInflightMessageThreshold: 5");
+        let queue = JobQueue::new(&rig, kind).create().await;
+        queue.send("noisy", 0..20).await;
+        assert_eq!(fail_all(queue).await, 5, "{kind:?}");
+        assert_eq!(queue.waiting().await.count("in_flight"), 15, "{kind:?}");
+        rig.clock.advance(DELAY_MS);
+        assert_eq!(drain(queue).await.len(), 20, "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_limit_that_a_tool_has_set_is_explicit_too() {
+    let rig = Rig::new();
+    let change = Command::request(request::UPDATE_BROKER_CONFIG);
+    rig.ok(change.with_body("popInflightMessageThreshold=5")).await;
+    let queue = JobQueue::new(&rig, Kind::Plain).create().await;
+    queue.send("noisy", 0..20).await;
+    assert_eq!(fail_all(queue).await, 5);
+}
+
+#[tokio::test]
+async fn it_does_not_count_them_beside_their_own_limit_or_in_a_job_queue() {
+    let rig = with_file("popInflightMessageThreshold: 5\nmaxRetryingMessages: 1200000");
+    JobQueue::new(&rig, Kind::Plain).create().await.put_off(20, 1).await;
+
+    let rig = with_file("popInflightMessageThreshold: 5");
+    let definition = Definition::new("t", &Settings::default()).unwrap();
+    rig.ok(QueueRequest::Complete(Box::new(definition)).command()).await;
+    JobQueue::new(&rig, Kind::Fair).put_off(20, 1).await;
 }

@@ -17,7 +17,7 @@ use self::pull_state::PullState;
 use self::released::{Deadline, Released, merge};
 use super::census::CachedCensus;
 use super::reader::{Arrival, MessageReader};
-use super::types::{Lease, QueuePosition};
+use super::types::{InFlightLimit, Lease, QueuePosition};
 
 /// Deferred rows do not count towards the in-flight limit, but have this multiple of it.
 const DEFERRED_FACTOR: usize = 20;
@@ -199,15 +199,24 @@ impl Queue {
     }
 
     /// Returns the number of unread messages that may become open rows.
-    pub(super) fn unread_allowed(&self, in_flight_max: usize) -> usize {
-        let deferrable =
-            in_flight_max.saturating_mul(DEFERRED_FACTOR).saturating_sub(self.deferred);
-        in_flight_max.saturating_sub(self.due.len() - self.deferred).min(deferrable)
+    pub(super) fn unread_allowed(&self, limit: InFlightLimit) -> usize {
+        let deferrable = limit.max.saturating_mul(DEFERRED_FACTOR).saturating_sub(self.deferred);
+        limit.max.saturating_sub(self.limited_rows(limit) - self.deferred).min(deferrable)
+    }
+
+    /// Returns the number of open rows that the in-flight limit bounds.
+    fn limited_rows(&self, limit: InFlightLimit) -> usize {
+        if limit.counts_released { self.open.len() } else { self.due.len() }
+    }
+
+    /// Returns the number of live rows that count towards the in-flight limit.
+    pub(super) fn in_flight(&self, limit: InFlightLimit) -> usize {
+        if limit.counts_released { self.open.len() - self.expired } else { self.leased() }
     }
 
     /// Returns whether no unread message may become a row. Pops ask this for every message.
-    pub(super) fn is_full(&self, in_flight_max: usize) -> bool {
-        self.due.len() >= in_flight_max && self.unread_allowed(in_flight_max) == 0
+    pub(super) fn is_full(&self, limit: InFlightLimit) -> bool {
+        self.limited_rows(limit) >= limit.max && self.unread_allowed(limit) == 0
     }
 
     pub(in crate::core) fn expired(&self) -> usize {
@@ -237,7 +246,7 @@ impl Queue {
     }
 
     /// Returns an upper bound on the messages that a pop could lease now.
-    pub(super) fn rest(&self, in_flight_max: usize, has_retry_backlog: bool) -> u64 {
+    pub(super) fn rest(&self, limit: InFlightLimit, has_retry_backlog: bool) -> u64 {
         if self.is_claimed() {
             return 0;
         }
@@ -247,9 +256,9 @@ impl Queue {
             unread = 0;
         }
         unread
-            .min(self.unread_allowed(in_flight_max) as u64)
+            .min(self.unread_allowed(limit) as u64)
             .saturating_add(self.available_rows() as u64)
-            .min(in_flight_max.saturating_sub(self.leased()) as u64)
+            .min(limit.max.saturating_sub(self.in_flight(limit)) as u64)
     }
 
     /// Returns whether a message is unread, has an open row or waits in a lane.

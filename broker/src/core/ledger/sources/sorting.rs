@@ -52,7 +52,7 @@ impl Ledger {
             while is_draining(queue, shares)
                 && budget > 0
                 && queue.expired() < DRAINED_ROWS_MAX
-                && !queue.is_full(allowance.facts.in_flight_max)
+                && !queue.is_full(allowance.facts.in_flight_limit())
             {
                 budget -= 1;
                 if queue.defer_from_lanes(id, reader, changes).is_none() {

@@ -24,7 +24,10 @@ const NAME: Allowed = Text(is_name, "1 to 127 letters, digits, '-', '_' and '.'"
 
 keys! {
     /// The configuration of a broker. Keys that Apache's broker has keep their names.
-    pub struct BrokerConfig;
+    pub struct BrokerConfig {
+        /// Whether snoozed and retrying messages count towards `popInflightMessageThreshold`.
+        threshold_counts_retries: bool
+    };
 
     /// Name of this broker. It is part of every receipt handle, so it must never change.
     broker_name: String = "brokerName", "broker-a".into(), NAME, "", Restart;
@@ -232,8 +235,9 @@ keys! {
     read_only_brokers: Vec<String> =
         "readOnlyBrokers", Vec::new(), Any("a list of broker names"), "", Dynamic;
 
-    /// Maximum number of leases per consumer group and queue. Snoozed and retrying jobs do not
-    /// count. 0: no limit.
+    /// Maximum number of leases per consumer group and queue. If you set this key and not
+    /// `maxRetryingMessages`, snoozed and retrying messages count too, except in job queues. 0: no
+    /// limit.
     pop_inflight_message_threshold: usize =
         "popInflightMessageThreshold", 10_000, Unsigned, "", Dynamic;
     /// Number of snoozed and retrying jobs, of all groups, from which a queue that has

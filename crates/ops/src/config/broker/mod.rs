@@ -61,6 +61,15 @@ impl BrokerConfig {
         }
     }
 
+    /// Decides whether retries count towards `popInflightMessageThreshold`.
+    ///
+    /// Up to 0.3.0 they did, so a low value kept an outage from failing the whole backlog. Settings
+    /// with `maxRetryingMessages` were written for a later release, and bound retries with that.
+    fn derive_threshold_scope(&mut self, is_set: IsSet<'_>) {
+        self.threshold_counts_retries =
+            is_set("popInflightMessageThreshold") && !is_set("maxRetryingMessages");
+    }
+
     fn check_tls(&self) -> Result<(), Invalid> {
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         let both = "; set both or neither";
@@ -107,6 +116,7 @@ impl Validate for BrokerConfig {
     }
 
     fn derive_defaults(&mut self, is_set: IsSet<'_>) {
+        self.derive_threshold_scope(is_set);
         if !PostgresUrl::has_scheme(&self.object_store_url) {
             return;
         }
