@@ -1,7 +1,8 @@
+import type { Call } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
 import { runningJob } from "./depth.js";
 import { Fail, JobFailed, RetryAfter, Snooze, Stopped } from "./errors.js";
-import type { Call, JobFunction } from "./job-function.js";
+import type { JobFunction } from "./job-function.js";
 import { describeError, Job } from "./job.js";
 import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
 import type { RemoteQueue } from "./remote-queue.js";

@@ -1,3 +1,4 @@
+export type { Call } from "./call.js";
 export { Client, type ClientOptions } from "./client.js";
 export {
   Fail,
@@ -10,7 +11,7 @@ export {
   Unavailable,
   WaybillError,
 } from "./errors.js";
-export type { Call, JobFunction } from "./job-function.js";
+export type { JobFunction } from "./job-function.js";
 export { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { SendOptions } from "./message.js";

@@ -1,9 +1,9 @@
+import type { Call, Callee } from "./call.js";
 import { withDepth } from "./depth.js";
 import { Fail, Rejected, Unavailable } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
-import type { Queue } from "./queue.js";
 import { Run } from "./run.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -37,29 +37,17 @@ export type Implementation = [AnyHandler] | [Schema, AnyHandler];
 /** Arguments must arrive with the type with which they were sent. */
 type Sendable<Args> = Args & Json<Args>;
 
-declare const RESULT: unique symbol;
-
-/** A job that is not yet sent, for `job.gather` and `queue.schedule`. */
-export interface Call<Result = unknown> {
-  /** Exists only for the compiler. */
-  readonly [RESULT]: Result;
-  /** @internal */
-  readonly target: JobFunction<never, unknown>;
-  /** @internal */
-  readonly message: wire.Message;
-}
-
 /** A kind of job in a queue, with the types of its arguments and its result. */
 export class JobFunction<Args, Result> {
   /** @internal */
-  readonly queue: Queue;
+  readonly queue: Callee["queue"];
   /** @internal */
   readonly name: string;
   #schema?: Schema;
   #handler?: AnyHandler;
 
   /** @internal */
-  constructor(queue: Queue, name: string, implementation: Implementation | []) {
+  constructor(queue: Callee["queue"], name: string, implementation: Implementation | []) {
     this.queue = queue;
     this.name = checkName(name);
     if (implementation.length !== 0) this.#implement(implementation);

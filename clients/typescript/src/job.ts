@@ -1,6 +1,6 @@
 import { inspect } from "node:util";
+import type { Call } from "./call.js";
 import { Fail, JobFailed, RetryAfter } from "./errors.js";
-import type { Call } from "./job-function.js";
 import { decode, encode, type Json } from "./json.js";
 import { checkCall, checkName, childId } from "./message.js";
 

@@ -1,13 +1,13 @@
 // Fan-out and join. Nothing is counted down: the parent reads the states of its children.
 import { BATCH_ENTRIES } from "./batcher.js";
+import type { Call } from "./call.js";
 import type { Checkpoint, Join } from "./checkpoint.js";
 import { withDepth } from "./depth.js";
 import { Fail, Snooze, Unavailable } from "./errors.js";
-import type { Call } from "./job-function.js";
 import { childId, digest } from "./message.js";
 import type { RemoteQueue } from "./remote-queue.js";
+import { resultOf } from "./result.js";
 import { type ChildEnds, SavedEnds } from "./saved-ends.js";
-import { resultOf } from "./status.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
 

@@ -1,13 +1,8 @@
+import type { Call } from "./call.js";
 import { Client } from "./client.js";
 import type { Definitions } from "./delivery.js";
 import { drain } from "./drain.js";
-import {
-  type Call,
-  type Handler,
-  type Implementation,
-  JobFunction,
-  type Schema,
-} from "./job-function.js";
+import { type Handler, type Implementation, JobFunction, type Schema } from "./job-function.js";
 import { RemoteQueue } from "./remote-queue.js";
 import { Schedule, type ScheduleOptions } from "./schedule.js";
 import { Worker, type WorkOptions } from "./worker.js";

@@ -4,7 +4,8 @@ import { readEvents } from "./events.js";
 import { childId } from "./message.js";
 import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
-import { resultOf, type Status, statusOf } from "./status.js";
+import { resultOf } from "./result.js";
+import { type Status, statusOf } from "./status.js";
 import type * as wire from "./wire.js";
 
 const CANCELS_AT_ONCE = 16;

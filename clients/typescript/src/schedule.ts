@@ -1,6 +1,6 @@
 // Schedules. Each planned time is a delayed job, a tick, whose id makes it exist only once.
 import { Cron } from "croner";
-import type { Call } from "./job-function.js";
+import type { Call } from "./call.js";
 import { decode, isObject } from "./json.js";
 import { checkCall, checkName } from "./message.js";
 import { checkOptions } from "./options.js";

@@ -1,0 +1,22 @@
+import type { RemoteQueue } from "./remote-queue.js";
+import type * as wire from "./wire.js";
+
+declare const RESULT: unique symbol;
+
+/** @internal What a call needs of its function. */
+export interface Callee {
+  readonly name: string;
+  readonly queue: { readonly name: string; readonly remote: RemoteQueue };
+  /** Runs the handler here with the body of a message and a `Job`. Returns the result as JSON. */
+  execute(body: string | undefined, job: object): Promise<string | undefined>;
+}
+
+/** A job that is not yet sent, for `job.gather` and `queue.schedule`. */
+export interface Call<Result = unknown> {
+  /** Exists only for the compiler. */
+  readonly [RESULT]: Result;
+  /** @internal */
+  readonly target: Callee;
+  /** @internal */
+  readonly message: wire.Message;
+}
