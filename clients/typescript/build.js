@@ -28,6 +28,7 @@ for (const [format, extension] of Object.entries({ esm: ".js", cjs: ".cjs" })) {
     ...common,
     entryPoints: ["src/index.ts", "src/testing.ts"],
     define: { SESSION_THREAD_SOURCE: JSON.stringify(thread.outputFiles[0].text) },
+    inject: ["src/real-timers.ts"],
     format,
     outdir: "dist",
     outExtension: { ".js": extension },

@@ -1,5 +1,5 @@
 // A stored checkpoint has the job's own value, and in an envelope the library's state.
-import { decode, encode, isObject } from "./json.js";
+import { decode, encodeAgain, isObject } from "./json.js";
 
 /** The state of one join. `sent` and `ended` count children from the front. */
 export interface Join {
@@ -31,5 +31,5 @@ export function readCheckpoint(text: string | undefined): Checkpoint {
 
 export function writeCheckpoint({ value, state }: Checkpoint): string {
   const needsEnvelope = Object.keys(state).length > 0 || (isObject(value) && "$waybill" in value);
-  return encode(needsEnvelope ? { $waybill: state, value } : value) ?? "";
+  return encodeAgain(needsEnvelope ? { $waybill: state, value } : value) ?? "";
 }

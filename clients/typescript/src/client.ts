@@ -4,6 +4,8 @@ import type { Target } from "./events.js";
 import { checkOptions } from "./options.js";
 import { globals, TEST_SERVER } from "./test-endpoint.js";
 
+const WARNINGS_MAX = 100;
+
 /** How to reach a server. Variables are read at the first call. */
 export interface ClientOptions {
   /** `HOST:PORT` or a URL; by default `WAYBILL_ENDPOINT`, or `127.0.0.1:8081`. */
@@ -25,6 +27,8 @@ export interface ClientOptions {
 /** The connections to one server. A client needs no closing. */
 export class Client {
   readonly #connect: (testServer?: ClientOptions) => Connection;
+  readonly #warn: (text: string) => void;
+  readonly #warnings = new Set<string>();
   #connection?: Connection;
   #testServer?: ClientOptions;
 
@@ -40,6 +44,7 @@ export class Client {
     ]);
     const { timeoutMs = 30_000, logger = console, ...address } = options;
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
+    this.#warn = (text) => logger.warn(`waybill: ${text}`);
     this.#connect = (testServer) => {
       const target = testServer
         ? targetOf(
@@ -47,8 +52,15 @@ export class Client {
             { WAYBILL_NAMESPACE: process.env.WAYBILL_NAMESPACE },
           )
         : targetOf(address, process.env);
-      return new Connection(target, timeoutMs, (text) => logger.warn(`waybill: ${text}`));
+      return new Connection(target, timeoutMs, this.#warn);
     };
+  }
+
+  /** @internal Logs a line about the application's code, which stays true until that changes. */
+  warnOnce(text: string): void {
+    if (this.#warnings.has(text) || this.#warnings.size >= WARNINGS_MAX) return;
+    this.#warnings.add(text);
+    this.#warn(text);
   }
 
   /** @internal */

@@ -1,15 +1,17 @@
 import type { Call } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
 import { runningJob } from "./depth.js";
-import { Fail, JobFailed, RetryAfter, Snooze, Stopped } from "./errors.js";
+import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
+import { describeError, isFinal, meaningOf } from "./failure.js";
 import type { JobFunction } from "./job-function.js";
-import { describeError, Job } from "./job.js";
+import { Job } from "./job.js";
 import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
 import { Run } from "./run.js";
 import { ENDS_TAG, keepEnds } from "./saved-ends.js";
 import { type Schedule, TICK_PROPERTY, TICK_TAG } from "./schedule.js";
+import { UnknownArguments } from "./schema.js";
 import { pause } from "./time.js";
 import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -35,6 +37,7 @@ export class Delivery extends Job {
   readonly #stored: Checkpoint;
   // Most short jobs never read their signal, which Node then does not create.
   readonly #controller = new AbortController();
+  #target?: JobFunction<never, unknown>;
   #stopped?: Stopped;
   #waiting?: Waiting;
   #saves?: Promise<unknown>;
@@ -42,6 +45,7 @@ export class Delivery extends Job {
   #progress?: wire.Progress;
   #parentCheck?: NodeJS.Timeout;
   #openJoins = 0;
+  #hasArguments = false;
   #isReporting = false;
   #hasEnded = false;
 
@@ -69,8 +73,11 @@ export class Delivery extends Job {
     this.#controller.abort((this.#stopped ??= new Stopped(reason)));
   }
 
-  /** Returns the outcome, or `undefined` if the end of the session is to release the job. */
-  async run({ functions, schedules }: Definitions): Promise<Outcome | undefined> {
+  /**
+   * Returns the outcome, or `undefined` if the end of the session is to release the job.
+   * A test has no newer workers to which it could leave a job with an unknown argument.
+   */
+  async run({ functions, schedules }: Definitions, isTest = false): Promise<Outcome | undefined> {
     const { tag = "", body } = this.#message;
     if (tag === TICK_TAG) return this.#fire(schedules);
     if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
@@ -79,6 +86,8 @@ export class Delivery extends Job {
       const hint = tag ? "" : " (the job has no tag, and the tag names the function)";
       return this.#leaveToOthers(`no handler for "${tag}"${hint}`);
     }
+    this.#target = target;
+    const { unknownSince } = this.#stored.state;
     delete this.#stored.state.unknownSince;
 
     let outcome: Outcome | undefined;
@@ -90,13 +99,17 @@ export class Delivery extends Job {
       }
       if (this.#stopped) throw this.#stopped;
       const result = await traced(this.#queue.name, this.#message, () =>
-        runningJob.run(this.#message, () => target.execute(body, this)),
+        runningJob.run(this.#message, () => this.#execute(target)),
       );
       if (this.#openJoins > 0) {
         throw new Fail("the handler has returned too early; await job.gather");
       }
       outcome = ["ack", { result }];
     } catch (error) {
+      if (error instanceof UnknownArguments && !this.#hasArguments && !isTest) {
+        this.#stored.state.unknownSince = unknownSince;
+        return this.#leaveToOthers(`no handler that knows all arguments (${error.message})`);
+      }
       outcome = this.#outcomeOf(error);
     } finally {
       this.#hasEnded = true;
@@ -106,6 +119,18 @@ export class Delivery extends Job {
     if (this.#joins) await this.#joins;
     if (this.#saves) await this.#saves;
     return this.#waiting ? this.#outcomeOf(this.#waiting) : outcome;
+  }
+
+  async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
+    let args = target.parse(this.#message.body);
+    if (args instanceof Promise) args = await args;
+    this.#hasArguments = true;
+    return target.encodeResult(await target.run(args, this));
+  }
+
+  protected override warnOfChange(change: string): void {
+    const { queue, name } = this.#target ?? {};
+    queue?.warnOnce(`in a checkpoint of ${name}, ${change}; convert it yourself`);
   }
 
   protected override storeValue(value: unknown): Promise<void> {
@@ -142,24 +167,25 @@ export class Delivery extends Job {
     if (this.#stopped?.reason === "shutdown") return undefined;
     if (this.#stopped?.reason === "cancelled") return ["nack", {}];
     if (this.#stopped) return ["nack", { error: this.#stopped.message }];
-    if (thrown instanceof Snooze) {
-      const snooze = { count: false, delayMs: thrown.delayMs };
-      if (!(thrown instanceof Waiting)) return ["nack", snooze];
+    const meaning = meaningOf(thrown);
+    if (meaning instanceof Snooze) {
+      const snooze = { count: false, delayMs: meaning.delayMs };
+      if (!(meaning instanceof Waiting)) return ["nack", snooze];
       return [
         "nack",
-        { ...snooze, checkpoint: writeCheckpoint(this.#stored), progress: thrown.progress },
+        { ...snooze, checkpoint: writeCheckpoint(this.#stored), progress: meaning.progress },
       ];
     }
     const error = describeError(thrown);
-    if (thrown instanceof LostEnds) {
-      thrown.join.resend = true;
+    if (meaning instanceof LostEnds) {
+      meaning.join.resend = true;
       const checkpoint = writeCheckpoint(this.#stored);
       // Another join of this job may yet turn the outcome into a snooze.
-      delete thrown.join.resend;
+      delete meaning.join.resend;
       return ["nack", { error, retry: false, checkpoint }];
     }
-    if (thrown instanceof RetryAfter) return ["nack", { error, delayMs: thrown.delayMs }];
-    return ["nack", { error, retry: !(thrown instanceof Fail || thrown instanceof JobFailed) }];
+    if (meaning instanceof RetryAfter) return ["nack", { error, delayMs: meaning.delayMs }];
+    return ["nack", { error, retry: !isFinal(meaning) }];
   }
 
   /** Stores checkpoints one after another, so that a repeated one never replaces a newer one. */

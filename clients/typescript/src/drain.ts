@@ -17,7 +17,7 @@ export async function drain(queue: RemoteQueue, definitions: Definitions): Promi
     const request = { waitMs: 0, invisibleMs: LEASE_MS, attemptId: randomId() };
     const [message] = await connection.repeat(() => queue.receive(request));
     if (message) {
-      const outcome = await new Delivery(queue, reports, message).run(definitions);
+      const outcome = await new Delivery(queue, reports, message).run(definitions, true);
       if (outcome) await settle(queue, reports, message, outcome);
       jobs.add(message.messageId);
       // Only a waiting parent has a fraction in its outcome.

@@ -1,35 +1,18 @@
-import type { Call, Callee } from "./call.js";
+import type { Call } from "./call.js";
 import { withDepth } from "./depth.js";
 import { Fail, Rejected, Unavailable } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
 import { Run } from "./run.js";
+import type { RemoteQueue } from "./remote-queue.js";
+import { ArgumentCheck, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
-import type * as wire from "./wire.js";
 
 export type Handler<Args, Result, Checkpoint> = (
   args: Args,
   job: Job<Checkpoint>,
 ) => Result | PromiseLike<Result>;
-
-/** The part of a Standard Schema that the library uses. */
-export interface Schema<Input = unknown, Output = unknown> {
-  readonly "~standard": {
-    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
-    readonly validate: (value: unknown) => Validation | Promise<Validation>;
-  };
-}
-
-interface Validation {
-  readonly value?: unknown;
-  readonly issues?: readonly Issue[] | undefined;
-}
-
-interface Issue {
-  readonly message: string;
-  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
-}
 
 type AnyHandler = (args: never, job: never) => unknown;
 export type Implementation = [AnyHandler] | [Schema, AnyHandler];
@@ -37,17 +20,24 @@ export type Implementation = [AnyHandler] | [Schema, AnyHandler];
 /** Arguments must arrive with the type with which they were sent. */
 type Sendable<Args> = Args & Json<Args>;
 
+/** @internal What a function needs of its queue. */
+export interface Owner {
+  readonly name: string;
+  readonly remote: RemoteQueue;
+  warnOnce(text: string): void;
+}
+
 /** A kind of job in a queue, with the types of its arguments and its result. */
 export class JobFunction<Args, Result> {
   /** @internal */
-  readonly queue: Callee["queue"];
+  readonly queue: Owner;
   /** @internal */
   readonly name: string;
-  #schema?: Schema;
+  #check?: ArgumentCheck;
   #handler?: AnyHandler;
 
   /** @internal */
-  constructor(queue: Callee["queue"], name: string, implementation: Implementation | []) {
+  constructor(queue: Owner, name: string, implementation: Implementation | []) {
     this.queue = queue;
     this.name = checkName(name);
     if (implementation.length !== 0) this.#implement(implementation);
@@ -56,7 +46,7 @@ export class JobFunction<Args, Result> {
   /** Stores a job durably. Sends that are made at the same time share a request. */
   async send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
     const { remote } = this.queue;
-    const message = newMessage(this.name, args, options);
+    const message = newMessage(this.name, args, options, this.#onArgumentChange);
     message.properties = withDepth(currentTrace());
     const { messageId, repeat } = await remote.sends.add(message).catch((cause: unknown) => {
       if (!(cause instanceof Unavailable && message.once)) throw cause;
@@ -86,7 +76,7 @@ export class JobFunction<Args, Result> {
 
   /** Describes a job for `job.gather` or `queue.schedule`, and sends nothing. */
   call(args: Sendable<Args>, options?: Omit<SendOptions, "id" | "uniqueKey">): Call<Json<Result>> {
-    const message = newMessage(this.name, args, options);
+    const message = newMessage(this.name, args, options, this.#onArgumentChange);
     if (message.once || message.uniqueKey !== undefined) {
       throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
     }
@@ -110,7 +100,9 @@ export class JobFunction<Args, Result> {
     args: Sendable<Args>,
     job = new Job<Checkpoint>(),
   ): Promise<Json<Result>> {
-    return decode(await this.execute(newMessage(this.name, args).body, job as Job)) as Json<Result>;
+    return decode(
+      await this.execute(newMessage(this.name, args, {}, this.#onArgumentChange).body, job as Job),
+    ) as Json<Result>;
   }
 
   /** @internal */
@@ -120,37 +112,45 @@ export class JobFunction<Args, Result> {
 
   /** @internal Runs the handler on the body of a message, and returns the result as JSON. */
   async execute(body: string | undefined, job: Job): Promise<string | undefined> {
+    const args = this.parse(body);
+    return this.encodeResult(await this.run(args instanceof Promise ? await args : args, job));
+  }
+
+  /** @internal Returns the handler's arguments, or with a schema their promise. Throws `Fail`. */
+  parse(body: string | undefined): unknown {
     if (!this.#handler) throw new TypeError(`${this.name} has no handler; set one with handle()`);
-    let args = decode(body);
+    const args = decode(body);
     if (!isObject(args)) throw new Fail(`invalid arguments of ${this.name}: send a JSON object`);
-    if (this.#schema) {
-      const { value, issues } = await this.#schema["~standard"].validate(args);
-      if (issues) {
-        throw new Fail(
-          `invalid arguments of ${this.name}: ${issues.map(describeIssue).join("; ")}`,
-        );
-      }
-      args = value;
-    }
-    const result = await this.#handler(args as never, job as never);
+    return this.#check ? this.#check.parse(args) : args;
+  }
+
+  /** @internal Calls the handler. */
+  run(args: unknown, job: Job): unknown {
+    return this.#handler?.(args as never, job as never);
+  }
+
+  /** @internal */
+  encodeResult(result: unknown): string | undefined {
     try {
-      return encode(result);
+      return encode(result, this.#onResultChange, true);
     } catch (error) {
       throw new Fail(`the result cannot be stored: ${String(error)}`);
     }
   }
+
+  readonly #onArgumentChange = (change: string) =>
+    this.queue.warnOnce(`in the arguments of ${this.name}, ${change}; convert it yourself`);
+
+  readonly #onResultChange = (change: string) =>
+    this.queue.warnOnce(`in the result of ${this.name}, ${change}; convert it yourself`);
 
   #implement(parts: Implementation): void {
     const [schema, handler] = parts.length === 2 ? parts : [undefined, parts[0]];
     if (typeof handler !== "function" || (schema && !("~standard" in schema))) {
       throw new TypeError(`${this.name} needs a handler, or a Standard Schema and then a handler`);
     }
-    this.#schema = schema;
+    this.#check =
+      schema && new ArgumentCheck(this.name, schema, (text) => this.queue.warnOnce(text));
     this.#handler = handler;
   }
-}
-
-function describeIssue({ message, path = [] }: Issue): string {
-  const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
-  return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
 }

@@ -1,11 +1,8 @@
-import { inspect } from "node:util";
 import type { Call } from "./call.js";
-import { Fail, JobFailed, RetryAfter } from "./errors.js";
+import { JobFailed } from "./errors.js";
+import { describeError } from "./failure.js";
 import { decode, encode, type Json } from "./json.js";
 import { checkCall, checkName, childId } from "./message.js";
-
-/** The server keeps less, from both ends. */
-const ERROR_CHARACTERS = 8000;
 
 type ResultOf<Child> = Child extends Call<infer Result> ? Result : never;
 type Results<Calls> = { -readonly [Index in keyof Calls]: ResultOf<Calls[Index]> };
@@ -55,7 +52,7 @@ export class Job<Checkpoint = unknown> {
 
   /** Stores a durable checkpoint of up to 8 KiB, and then throws `Stopped` if the job must stop. */
   save(value: Checkpoint & Json<Checkpoint>): Promise<void> {
-    return handled(this.#save(encode(value)));
+    return handled(this.#save(encode(value, (change) => this.warnOfChange?.(change))));
   }
 
   async #save(text: string | undefined): Promise<void> {
@@ -103,6 +100,9 @@ export class Job<Checkpoint = unknown> {
   protected storeValue?(value: unknown): Promise<void>;
 
   /** @internal */
+  protected warnOfChange?(change: string): void;
+
+  /** @internal */
   protected reportProgress?(fraction: number, text?: string): void;
 
   /** @internal */
@@ -124,25 +124,4 @@ export class Job<Checkpoint = unknown> {
 function handled<Value>(promise: Promise<Value>): Promise<Value> {
   promise.catch(() => undefined);
   return promise;
-}
-
-/** Returns the text that is stored for whatever a handler has thrown. */
-export function describeError(error: unknown): string {
-  let text =
-    error instanceof Fail || error instanceof RetryAfter ? error.message : stackOf(error, 3);
-  if (text.length > ERROR_CHARACTERS) {
-    text = `${text.slice(0, ERROR_CHARACTERS / 2)}…${text.slice(-ERROR_CHARACTERS / 2)}`;
-  }
-  // This replaces half of a surrogate pair, which the server would reject.
-  return Buffer.from(text).toString();
-}
-
-/** Leaves out an error's properties: those of HTTP clients have the request's credentials. */
-function stackOf(error: unknown, causesMax: number): string {
-  if (!(error instanceof Error)) return inspect(error);
-  const name = error.name === "Error" ? error.constructor.name : error.name;
-  const frames = String(error.stack).match(/^ +at .*/gm) ?? [];
-  const cause =
-    error.cause && causesMax > 0 ? [`Caused by ${stackOf(error.cause, causesMax - 1)}`] : [];
-  return [`${name}: ${error.message}`, ...frames, ...cause].join("\n");
 }

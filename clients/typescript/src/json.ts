@@ -1,3 +1,5 @@
+import { randomUUID } from "node:crypto";
+
 type Plain = string | number | boolean | null | undefined | readonly Plain[] | PlainObject;
 type PlainObject = { [key: string]: Plain };
 type Lossy =
@@ -21,32 +23,103 @@ export type Json<T> = 0 extends 1 & T
           ? { [Key in keyof T]: Json<T[Key]> }
           : T;
 
-/** JSON has `{}` for each of these. */
+/** JSON has `{}` for each of these, also if it has further properties. */
 const OPAQUE = [Map, Set, Promise, ArrayBuffer, DataView, Error, RegExp];
+/** `JSON.stringify` stores these as the plain values that they are or wrap. */
+const PLAIN_KINDS = ["Object", "Array", "String", "Number", "Boolean"];
+/** Any integer with fewer digits is exact as a number. */
+const LONG_DIGITS = /\d{16}/;
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/** Gets a phrase such as "due is a Date, which arrives as text". */
+export type OnChange = (change: string) => void;
 
 /** Returns JSON text, or throws where `JSON.stringify` would lose data or not name the field. */
-export function encode(value: unknown): string | undefined {
-  return JSON.stringify(value, rejectLossy);
+export function encode(value: unknown, onChange?: OnChange, isResult = false): string | undefined {
+  return JSON.stringify(value, function (this: Record<string, unknown>, key, stored: unknown) {
+    const field = key || "the value";
+    const loss = lossOf(stored);
+    if (loss === undefined) {
+      const change = changeOf(this[key]);
+      if (change) onChange?.(`${field} is ${change}`);
+    } else if (isResult && kindOf(stored) === "Response") {
+      // A handler such as `() => fetch(url)` has done its work, and only happens to return this.
+      onChange?.(`${field} is a Response, which arrives as {}`);
+    } else {
+      throw new TypeError(`${field} is ${loss}, which JSON cannot store; use plain data`);
+    }
+    return stored;
+  });
 }
 
-function rejectLossy(key: string, value: unknown): unknown {
-  let kind;
-  if (typeof value === "number" && !Number.isFinite(value)) kind = value;
-  else if (typeof value === "bigint") kind = "a BigInt";
-  else if (typeof value === "function" || typeof value === "symbol") kind = `a ${typeof value}`;
-  else if (isObject(value) && OPAQUE.some((type) => value instanceof type)) {
-    kind = `of the class ${value.constructor.name}`;
-  } else return value;
-  throw new TypeError(`${key || "the value"} is ${kind}, which JSON cannot store; use plain data`);
+/** Describes a value that JSON cannot store. */
+function lossOf(value: unknown): string | undefined {
+  if (typeof value === "number") return Number.isFinite(value) ? undefined : String(value);
+  if (typeof value === "bigint") return "a BigInt";
+  if (typeof value === "function" || typeof value === "symbol") return `a ${typeof value}`;
+  if (!isObject(value) || Object.getPrototypeOf(value) === Object.prototype) return undefined;
+  if (OPAQUE.some((type) => value instanceof type)) return `of the class ${value.constructor.name}`;
+  // A class of the platform, such as Blob, has a tag, and keeps its data out of JSON's reach.
+  const kind = kindOf(value);
+  const isHidden = !PLAIN_KINDS.includes(kind) && Object.keys(value).length === 0;
+  return isHidden || ArrayBuffer.isView(value) ? `of the class ${kind}` : undefined;
 }
 
-/** Reads a result or a checkpoint. Other kinds of worker may store text that is not JSON. */
+/** Describes a value that the platform converts. A class's own `toJSON` is its author's choice. */
+function changeOf(value: unknown): string | undefined {
+  if (typeof value !== "object") return undefined;
+  if (value instanceof Date) return "a Date, which arrives as text";
+  if (value instanceof URL) return "a URL, which arrives as text";
+  return Buffer.isBuffer(value) ? "a Buffer, which arrives as an object" : undefined;
+}
+
+function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+/** Returns the text of a value that `decode` has read, in which a BigInt stands for an integer. */
+export function encodeAgain(value: unknown): string | undefined {
+  const mark = randomUUID();
+  const text = JSON.stringify(value, (_, part: unknown) =>
+    typeof part === "bigint" ? `${mark}${part}` : part,
+  ) as string | undefined;
+  return text?.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+}
+
+/**
+ * Reads arguments, a result or a checkpoint. Other kinds of worker may store text that is not JSON.
+ * An integer that a number would change, such as a 64-bit id from Python, becomes a BigInt.
+ */
 export function decode(text: string | undefined): unknown {
+  if (!text) return undefined;
   try {
-    return text ? JSON.parse(text) : undefined;
+    const value: unknown = JSON.parse(text);
+    return LONG_DIGITS.test(text) ? withExactIntegers(text, value) : value;
   } catch {
     return text;
   }
+}
+
+/** Node 20 does not show a reviver the digits of a number, so they pass it as a marked string. */
+function withExactIntegers(text: string, rounded: unknown): unknown {
+  if (!hasUnsafeNumber(rounded)) return rounded;
+  const mark = randomUUID();
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    isRounded(token) ? `"${mark}${token}"` : token,
+  );
+  return JSON.parse(marked, (_, part: unknown) =>
+    typeof part === "string" && part.startsWith(mark) ? BigInt(part.slice(mark.length)) : part,
+  );
+}
+
+function hasUnsafeNumber(value: unknown): boolean {
+  if (typeof value === "number") return Math.abs(value) > Number.MAX_SAFE_INTEGER;
+  return typeof value === "object" && value !== null && Object.values(value).some(hasUnsafeNumber);
+}
+
+/** JavaScript itself writes 2 ** 60 as 1152921504606847000, which stays a number. */
+function isRounded(token: string): boolean {
+  return /^-?\d{16,}$/.test(token) && String(Number(token)) !== token;
 }
 
 export function isObject(value: unknown): value is Record<string, unknown> {

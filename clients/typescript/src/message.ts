@@ -1,6 +1,6 @@
 // Turns a call into a message, and names jobs.
 import { createHash, randomUUID } from "node:crypto";
-import { encode, isObject } from "./json.js";
+import { encode, isObject, type OnChange } from "./json.js";
 import { checkOptions } from "./options.js";
 import { milliseconds, timeOf } from "./time.js";
 import type * as wire from "./wire.js";
@@ -42,7 +42,12 @@ export interface SendOptions {
   orderKey?: string | undefined;
 }
 
-export function newMessage(tag: string, args: unknown, options: SendOptions = {}): wire.Message {
+export function newMessage(
+  tag: string,
+  args: unknown,
+  options: SendOptions = {},
+  onChange?: OnChange,
+): wire.Message {
   checkOptions(options, SEND_OPTIONS);
   const { id, priority, tenant, delayMs, runAt, expireAfterMs, expireAt, uniqueKey, orderKey } =
     options;
@@ -50,7 +55,7 @@ export function newMessage(tag: string, args: unknown, options: SendOptions = {}
   if (priority !== undefined && priority > PRIORITY_MAX) {
     throw new RangeError(`priority must be from 0 to ${PRIORITY_MAX}, and higher ones go first`);
   }
-  const body = encode(args) ?? "{}";
+  const body = encode(args, onChange) ?? "{}";
   if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
   return {
     tag,

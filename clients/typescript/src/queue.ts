@@ -2,9 +2,11 @@ import type { Call } from "./call.js";
 import { Client } from "./client.js";
 import type { Definitions } from "./delivery.js";
 import { drain } from "./drain.js";
-import { type Handler, type Implementation, JobFunction, type Schema } from "./job-function.js";
+import { type Handler, type Implementation, JobFunction } from "./job-function.js";
+import { isReload, type Origin, originOf } from "./origin.js";
 import { RemoteQueue } from "./remote-queue.js";
 import { Schedule, type ScheduleOptions } from "./schedule.js";
+import type { Schema } from "./schema.js";
 import { Worker, type WorkOptions } from "./worker.js";
 
 /** Jobs a second, or a text such as `30/m`. */
@@ -51,6 +53,7 @@ export class Queue {
   readonly #client: Client;
   readonly #settings: object;
   readonly #definitions: Definitions = { functions: new Map(), schedules: new Map() };
+  readonly #origins = new Map<string, Origin>();
   #remote?: RemoteQueue;
 
   constructor(
@@ -82,16 +85,16 @@ export class Queue {
     handler: Handler<Parsed, Result, Checkpoint>,
   ): JobFunction<Args, Result>;
   job(name: string, ...parts: unknown[]): unknown {
-    const { functions } = this.#definitions;
-    if (functions.has(name)) {
-      throw new TypeError(`${this.name} has two jobs named ${name}; rename one`);
-    }
     const defined = new JobFunction<never, unknown>(
       this,
       name,
       parts[0] ? (parts as Implementation) : [],
     );
-    functions.set(name, defined);
+    // eslint-disable-next-line @typescript-eslint/unbound-method -- It only marks a frame.
+    if (!this.#claim(`job ${name}`, originOf(Queue.prototype.job))) {
+      throw new TypeError(`${this.name} has two jobs named ${name}; rename one`);
+    }
+    this.#definitions.functions.set(name, defined);
     return defined;
   }
 
@@ -99,7 +102,8 @@ export class Queue {
   schedule(expression: string, call: Call, options: ScheduleOptions = {}): void {
     const { schedules } = this.#definitions;
     const schedule = new Schedule(expression, call, options);
-    if (schedules.has(schedule.name)) {
+    // eslint-disable-next-line @typescript-eslint/unbound-method -- It only marks a frame.
+    if (!this.#claim(`schedule ${schedule.name}`, originOf(Queue.prototype.schedule))) {
       throw new TypeError(`${this.name} has two schedules named ${schedule.name}; give one a name`);
     }
     schedules.set(schedule.name, schedule);
@@ -113,6 +117,22 @@ export class Queue {
   /** For tests: runs the ready jobs and their joins, and returns the number of jobs. */
   async drain(): Promise<number> {
     return drain(this.remote, this.#definitions);
+  }
+
+  /** Returns whether a name is free, or belongs to a module that is being reloaded. */
+  #claim(name: string, origin: Origin): boolean {
+    const earlier = this.#origins.get(name);
+    if (earlier) {
+      if (!isReload(earlier, origin)) return false;
+      this.warnOnce(`the ${name} of ${this.name} is defined again, and replaces the earlier one`);
+    }
+    this.#origins.set(name, origin);
+    return true;
+  }
+
+  /** @internal */
+  warnOnce(text: string): void {
+    this.#client.warnOnce(text);
   }
 
   /** @internal */

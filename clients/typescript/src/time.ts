@@ -1,4 +1,7 @@
-import { setTimeout } from "node:timers/promises";
+import timers from "node:timers/promises";
+
+/** A test's fake timers may later replace the module's function. */
+const { setTimeout: sleep } = timers;
 
 /** Node fires a longer timer at once. */
 export const TIMER_MS_MAX = 2 ** 31 - 1;
@@ -10,7 +13,7 @@ export function backoffMs(earlierFailures: number): number {
 
 /** Waits for the time, or until the signal aborts. */
 export function pause(ms: number, signal?: AbortSignal): Promise<void> {
-  return setTimeout(ms, undefined, { signal }).catch(() => undefined);
+  return sleep(ms, undefined, { signal }).catch(() => undefined);
 }
 
 /** Rounds a time for the server. JSON would turn NaN into null, which counts as absent. */

@@ -2,6 +2,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type * as otel from "@opentelemetry/api";
 import { Snooze } from "./errors.js";
+import { meaningOf } from "./failure.js";
 import type * as wire from "./wire.js";
 
 // Every copy of OpenTelemetry's API 1.x registers here. An optional import would break bundlers.
@@ -57,7 +58,7 @@ export function traced<Result>(
       try {
         return await run();
       } catch (error) {
-        if (!(error instanceof Snooze)) {
+        if (!(meaningOf(error) instanceof Snooze)) {
           span.setStatus({ code: ERROR });
           if (error instanceof Error) span.recordException(error);
         }

@@ -1,0 +1,268 @@
+// Nothing changes or fails in silence: values, errors, rollouts, reloads and fake timers.
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { connect, type LookupFunction } from "node:net";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import { pathToFileURL } from "node:url";
+import { Fail, RetryAfter, Snooze } from "waybill-queue";
+import { z } from "zod";
+import { newFolder, standalone, until } from "./processes.js";
+import { failureOf, reaches, Scene } from "./scene.js";
+
+const server = await standalone();
+const ID = "1234567890123456789";
+
+describe("a value", { concurrency: 4 }, () => {
+  it("keeps every digit of an integer, in arguments, results and checkpoints", async (t) => {
+    const scene = await Scene.open(t, server);
+    let seen: unknown;
+    const note = scene.queue.job(
+      "note",
+      (args: object, job) => void (seen = [args, job.checkpoint]),
+    );
+    const body = `{"ids":[${ID},-${ID},1152921504606847000],"text":"\\"${ID}","real":0.${ID}}`;
+    const expected = {
+      ids: [BigInt(ID), -BigInt(ID), 2 ** 60],
+      text: `"${ID}`,
+      real: Number(`0.${ID}`),
+    };
+    const answer = async (verb: string, report: object) => {
+      type Received = { messages: [{ receiptHandle: string }] };
+      const [{ receiptHandle }] = (await scene.act<Received>("receive", {})).messages;
+      await scene.call(`leases/${receiptHandle}/${verb}`, report);
+    };
+    const answered = note.get(await scene.sendRaw({ tag: "note", body }));
+    await answer("ack", { result: body });
+    assert.deepEqual(await answered.result(), expected);
+
+    await scene.sendRaw({ tag: "note", body });
+    await answer("nack", { count: false, delayMs: 0, checkpoint: ID });
+    // A worker without the function stores the checkpoint again, inside its envelope.
+    await until(() => scene.sameQueue().drain());
+    await scene.act("retry");
+    await scene.queue.drain();
+    assert.deepEqual(seen, [expected, BigInt(ID)]);
+  });
+
+  it("is refused if JSON would lose its data", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const give = queue.job("give", (): unknown => new Float32Array([0.5]));
+    const take = queue.job<{ value: unknown }>("take");
+    const values = [
+      new Uint8Array(1),
+      new Blob(["x"]),
+      new Response("x"),
+      new URLSearchParams("a"),
+    ];
+    for (const value of [...values, new Headers(), new WeakMap(), new Set().values()]) {
+      assert.throws(() => take.call({ value }), /value is of the class .*cannot store/);
+    }
+    await assert.rejects(give.invoke(), /of the class Float32Array/);
+  });
+
+  it("is converted as before, with one warning, if the platform converts it", async (t) => {
+    const scene = await Scene.open(t, server);
+    class Point {
+      x = 1;
+    }
+    const echo = scene.queue.job("echo", async (args: Record<string, unknown>, job) => {
+      await job.save({ since: new Date(0) });
+      return { ...args, reply: new Response("x") };
+    });
+    const args = { at: new Date(0), point: new Point(), own: { toJSON: () => 1 } };
+    const [run] = await Promise.all([echo.send(args), echo.send(args)]);
+    await scene.queue.drain();
+    const at = args.at.toISOString();
+    assert.deepEqual(await run.result(), { at, point: { x: 1 }, own: 1, reply: {} });
+    assert.deepEqual(
+      scene.warnings.map((line) => line.split(", which")[0]),
+      [
+        "waybill: in the arguments of echo, at is a Date",
+        "waybill: in a checkpoint of echo, since is a Date",
+        "waybill: in the result of echo, reply is a Response",
+      ],
+    );
+  });
+});
+
+describe("an error", { concurrency: 4 }, () => {
+  it("keeps its code, its cause and its members, and a list shows the root", async (t) => {
+    const scene = await Scene.open(t, server, { retries: 0 });
+    const lookup: LookupFunction = (_name, _options, answer) =>
+      answer(null, [
+        { address: "127.0.0.1", family: 4 },
+        { address: "127.0.0.2", family: 4 },
+      ]);
+    const gone = await standalone();
+    await gone.process.kill();
+    const port = Number(gone.endpoint.split(":")[1]);
+    const circle = new AggregateError([], "circle");
+    circle.errors.push(circle);
+    const faults: [RegExp, () => Promise<unknown>][] = [
+      [
+        /^AggregateError: \n.*ECONNREFUSED 127.0.0.1.*Caused by .*127.0.0.2/s,
+        () =>
+          new Promise((_, reject) =>
+            connect({ host: "both", port, autoSelectFamily: true, lookup }).on("error", reject),
+          ),
+      ],
+      [/^TypeError: fetch failed\n.*ECONNREFUSED/, () => fetch(`http://${gone.endpoint}`)],
+      [
+        /^Error: late\nCode: 57014/,
+        () => Promise.reject(Object.assign(new Error("late"), { code: "57014" })),
+      ],
+      [
+        /^declined\nCaused by Error: funds/,
+        () => Promise.reject(new Fail("declined", { cause: new Error("funds") })),
+      ],
+      [/^AggregateError: circle/, () => Promise.reject(circle)],
+    ];
+    const fail = scene.queue.job("fail", ({ index }: { index: number }) => faults[index]?.[1]());
+    for (const [index, [text]] of faults.entries()) {
+      const run = await fail.send({ index });
+      await scene.queue.drain();
+      assert.match((await failureOf(run)).error ?? "", text);
+    }
+    const list = await scene.command("job", "list", "--queue", scene.name, "--state", "failed");
+    assert.equal(list.match(/^.*ECONNREFUSED/gm)?.length, 2, list);
+  });
+
+  it("keeps its meaning in an AggregateError, unless an ordinary error is beside it", async (t) => {
+    const scene = await Scene.open(t, server, { retryDelayMs: 600_000 });
+    const cases: [Error[], object][] = [
+      [[new Snooze(70_000), new Snooze(80_000)], { count: false, delayMs: 80_000 }],
+      [[new Snooze(80_000), new RetryAfter(70_000)], { delayMs: 70_000 }],
+      [[new RetryAfter(70_000), new AggregateError([new Fail("no")])], { retry: false }],
+      [[new Fail("no"), new Error("down")], { retry: true }],
+      [[], { retry: true }],
+    ];
+    const race = scene.queue.job("race", ({ index }: { index: number }) =>
+      Promise.any(cases[index]?.[0].map((error) => Promise.reject(error)) ?? []),
+    );
+    for (const [index, [, expected]] of cases.entries()) {
+      await race.send({ index });
+      await scene.queue.drain();
+      const body = scene.requests("/nack").at(-1)?.body ?? "";
+      const [report] = (JSON.parse(body) as { entries: [Record<string, unknown>] }).entries;
+      delete report.receiptHandle;
+      delete report.error;
+      assert.deepEqual(report, expected);
+    }
+  });
+});
+
+describe("a rollout", { concurrency: 4 }, () => {
+  const Old = z.strictObject({ user: z.number() });
+
+  it("leaves a job with a new argument to a newer worker, and in the end fails it", async (t) => {
+    const scene = await Scene.open(t, server);
+    scene.queue.job("erase", Old, () => "old");
+    const newer = scene.sameQueue();
+    const erase = newer.job("erase", Old.extend({ dry: z.boolean() }), (_, job) => job.attempt);
+    let stop = scene.work();
+    const first = await erase.send({ user: 1, dry: true });
+    await reaches(first, "snoozed");
+    assert.match((await first.status()).error ?? "", /knows all arguments.*dry/);
+    await stop();
+    await scene.act("retry");
+    await newer.drain();
+    assert.equal(await first.result(), 1);
+
+    const second = await erase.send({ user: 1, dry: true });
+    await scene.outlastRollout();
+    stop = scene.work();
+    assert.match((await failureOf(second)).error ?? "", /dry.*redrive/);
+    await stop();
+  });
+
+  it("fails at once in a test, and if the job itself passes the argument", async (t) => {
+    const scene = await Scene.open(t, server);
+    const erase = scene.queue.job("erase", Old, () => 1);
+    const args = { user: 1, dry: true };
+    const drained = await erase.send(args);
+    await scene.queue.drain();
+    assert.equal((await drained.status()).state, "failed");
+    const outer = await scene.queue.job("outer", () => erase.invoke(args)).send();
+    scene.work();
+    assert.match((await failureOf(outer)).error ?? "", /^invalid arguments of erase/);
+  });
+
+  it("logs a field that a schema drops, but none that it renames or keeps", async (t) => {
+    const scene = await Scene.open(t, server);
+    const Order = z.object({
+      items: z.array(z.object({ id: z.number() })),
+      buyer: z.object({ name: z.string() }).transform(({ name }) => ({ title: name })),
+      notes: z.looseObject({}),
+    });
+    const ship = scene.queue.job("ship", Order, ({ buyer }) => buyer.title);
+    const item = { id: 1, gift: true };
+    const order = { items: [item, item], buyer: { name: "Ada" }, notes: { a: 1 }, dry: true };
+    for (let round = 0; round < 2; round++) assert.equal(await ship.invoke(order), "Ada");
+    assert.deepEqual(scene.warnings.join().match(/(?<=drops the argument )[^;]+/g), [
+      "items.*.gift",
+      "dry",
+    ]);
+  });
+});
+
+describe("a second definition of a name", { concurrency: 4 }, () => {
+  const DEFINE = `const define = (value) => {
+    const greet = queue.job("greet", () => value);
+    queue.schedule("0 0 * * *", greet.call());
+    return greet;
+  };`;
+
+  for (const [mode, expected] of [
+    ["development", "refused\nnew\n"],
+    ["production", "refused\nrefused\n"],
+  ]) {
+    it(`counts as a reload only later, and in development: ${mode}`, async (t) => {
+      const scene = await Scene.open(t, server);
+      const script = `${DEFINE}
+        const greet = define("old");
+        try { define("twin"); } catch { console.log("refused"); }
+        const run = await greet.send();
+        try { define("new"); } catch { console.log("refused"); process.exit(); }
+        await queue.drain();
+        console.log(await run.result());`;
+      assert.equal(await scene.spawn(script, { NODE_ENV: mode }).succeeds(), expected);
+    });
+  }
+
+  it("replaces that of the same module under another URL, but not of another", async (t) => {
+    const scene = await Scene.open(t, server);
+    const folder = newFolder();
+    const load = async (name: string, query: string) => {
+      writeFileSync(join(folder, name), `globalThis.reloaded.job("greet", () => "${query}");`);
+      await import(`${pathToFileURL(join(folder, name)).href}${query}`);
+    };
+    Object.assign(globalThis, { reloaded: scene.queue });
+    await load("jobs.mjs", "");
+    await load("jobs.mjs", "?v=2");
+    await assert.rejects(load("other.mjs", "?v=3"), /two jobs named greet/);
+    const run = await scene.sameQueue().job("greet").send();
+    await scene.queue.drain();
+    assert.equal(await run.result(), "?v=2");
+  });
+});
+
+it("sends, drains and works under fake timers, also through a lost response", async (t) => {
+  const scene = await Scene.open(t, server);
+  scene.loses = ({ path }) => path.endsWith("/batch") && scene.requests("/batch").length === 1;
+  const script = `
+    const { mock } = await import("node:test");
+    mock.timers.enable();
+    globalThis.queueMicrotask = () => {};
+    const greet = queue.job("greet", () => "Hello");
+    const drained = await greet.send();
+    await queue.drain();
+    const controller = new AbortController();
+    const working = queue.work({ signal: controller.signal });
+    console.log(await drained.result(), await (await greet.send()).result());
+    controller.abort();
+    await working;`;
+  const tester = scene.spawn(script);
+  await tester.prints("Hello Hello");
+  await tester.succeeds();
+});
