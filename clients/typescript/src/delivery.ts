@@ -3,9 +3,11 @@ import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.j
 import { runningJob } from "./depth.js";
 import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
 import { describeError, isFinal, meaningOf } from "./failure.js";
+import { type Hook, type Starts, surround } from "./hooks.js";
 import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
 import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
+import { fromProperties } from "./metadata.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
 import { Run } from "./run.js";
@@ -27,10 +29,14 @@ const TIMED_OUT = /--(job|stall)-timeout$/;
 export interface Definitions {
   functions: Map<string, JobFunction<never, unknown>>;
   schedules: Map<string, Schedule>;
+  jobHooks: Hook<Job>[];
+  starts: Starts;
 }
 
 /** A job that a worker has received. It runs the handler, and decides the outcome. */
 export class Delivery extends Job {
+  /** Set if the handler or a hook has failed the attempt. */
+  failure?: { thrown: unknown };
   readonly #queue: RemoteQueue;
   readonly #reports: ReturnType<Reports>;
   readonly #message: wire.Received;
@@ -45,16 +51,24 @@ export class Delivery extends Job {
   #progress?: wire.Progress;
   #parentCheck?: NodeJS.Timeout;
   #openJoins = 0;
-  #hasArguments = false;
+  #isForNewerCode = false;
   #isReporting = false;
   #hasEnded = false;
 
-  constructor(queue: RemoteQueue, reports: Reports, message: wire.Received) {
+  constructor(
+    queue: RemoteQueue,
+    reports: Reports,
+    message: wire.Received,
+    isLastAttempt: boolean,
+  ) {
     const stored = readCheckpoint(message.checkpoint);
     const { tenant, [TICK_PROPERTY]: tick } = message.properties;
     super({
       id: message.messageId,
       attempt: message.deliveryAttempt,
+      isLastAttempt,
+      function: message.tag ?? "",
+      metadata: fromProperties(message.properties),
       tenant,
       tick: tick ? new Date(tick) : undefined,
       checkpoint: stored.value,
@@ -77,7 +91,10 @@ export class Delivery extends Job {
    * Returns the outcome, or `undefined` if the end of the session is to release the job.
    * A test has no newer workers to which it could leave a job with an unknown argument.
    */
-  async run({ functions, schedules }: Definitions, isTest = false): Promise<Outcome | undefined> {
+  async run(
+    { functions, schedules, jobHooks }: Definitions,
+    isTest = false,
+  ): Promise<Outcome | undefined> {
     const { tag = "", body } = this.#message;
     if (tag === TICK_TAG) return this.#fire(schedules);
     if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
@@ -99,18 +116,16 @@ export class Delivery extends Job {
       }
       if (this.#stopped) throw this.#stopped;
       const result = await traced(this.#queue.name, this.#message, () =>
-        runningJob.run(this.#message, () => this.#execute(target)),
+        runningJob.run(this.#message, () => this.#execute(target, jobHooks, isTest)),
       );
-      if (this.#openJoins > 0) {
-        throw new Fail("the handler has returned too early; await job.gather");
-      }
       outcome = ["ack", { result }];
     } catch (error) {
-      if (error instanceof UnknownArguments && !this.#hasArguments && !isTest) {
+      if (error instanceof UnknownArguments && this.#isForNewerCode) {
         this.#stored.state.unknownSince = unknownSince;
         return this.#leaveToOthers(`no handler that knows all arguments (${error.message})`);
       }
       outcome = this.#outcomeOf(error);
+      if (outcome?.[1].error !== undefined && !this.#waiting) this.failure = { thrown: error };
     } finally {
       this.#hasEnded = true;
       clearTimeout(this.#parentCheck);
@@ -121,11 +136,42 @@ export class Delivery extends Job {
     return this.#waiting ? this.#outcomeOf(this.#waiting) : outcome;
   }
 
-  async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
-    let args = target.parse(this.#message.body);
-    if (args instanceof Promise) args = await args;
-    this.#hasArguments = true;
-    return target.encodeResult(await target.run(args, this));
+  async #execute(
+    target: JobFunction<never, unknown>,
+    hooks: Hook<Job>[],
+    isTest: boolean,
+  ): Promise<string | undefined> {
+    let args: unknown;
+    try {
+      args = target.parse(this.#message.body);
+      if (args instanceof Promise) args = await args;
+    } catch (error) {
+      this.#isForNewerCode = error instanceof UnknownArguments && !isTest;
+      // The hooks hear of invalid arguments. A job that is left to others has not failed.
+      await surround(this.#isForNewerCode ? [] : hooks, this, () => Promise.reject(error as Error));
+    }
+    if (hooks.length === 0) return this.#accept(target, await target.run(args, this));
+    let text: string | undefined;
+    await surround(hooks, this, async () => {
+      try {
+        const result = await target.run(args, this);
+        // A hook that holds a transaction must see any failure before it commits.
+        text = this.#accept(target, result);
+        return result;
+      } catch (error) {
+        // A hook need not look into a group to know that a snooze is no failure.
+        const meaning = meaningOf(error);
+        throw meaning instanceof Snooze ? meaning : error;
+      }
+    });
+    return text;
+  }
+
+  /** Returns the handler's result as JSON, or throws `Fail`. */
+  #accept(target: JobFunction<never, unknown>, result: unknown): string | undefined {
+    const text = target.encodeResult(result);
+    if (this.#openJoins > 0) throw new Fail("the handler has returned too early; await job.gather");
+    return text;
   }
 
   protected override warnOfChange(change: string): void {

@@ -1,13 +1,16 @@
 import type { Call } from "./call.js";
 import { withDepth } from "./depth.js";
 import { Fail, Rejected, Unavailable } from "./errors.js";
+import { type Hook, surround } from "./hooks.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
+import { fromProperties, type Metadata, toProperties } from "./metadata.js";
 import { Run } from "./run.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { ArgumentCheck, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
+import type * as wire from "./wire.js";
 
 export type Handler<Args, Result, Checkpoint> = (
   args: Args,
@@ -20,10 +23,19 @@ export type Implementation = [AnyHandler] | [Schema, AnyHandler];
 /** Arguments must arrive with the type with which they were sent. */
 type Sendable<Args> = Args & Json<Args>;
 
+/** What a hook knows about a send. */
+export interface Send {
+  /** The name of the job's function. */
+  readonly function: string;
+  /** A hook may change its entries before it calls `next`. */
+  readonly metadata: Metadata;
+}
+
 /** @internal What a function needs of its queue. */
 export interface Owner {
   readonly name: string;
   readonly remote: RemoteQueue;
+  readonly sendHooks: readonly Hook<Send>[];
   warnOnce(text: string): void;
 }
 
@@ -45,9 +57,21 @@ export class JobFunction<Args, Result> {
 
   /** Stores a job durably. Sends that are made at the same time share a request. */
   async send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
-    const { remote } = this.queue;
     const message = newMessage(this.name, args, options, this.#onArgumentChange);
-    message.properties = withDepth(currentTrace());
+    const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
+    const { sendHooks } = this.queue;
+    if (sendHooks.length === 0) return await this.#store(message, isKeyed);
+    const send = { function: this.name, metadata: fromProperties(message.properties) };
+    return surround(sendHooks, send, () => {
+      message.properties = toProperties(send.metadata);
+      return this.#store(message, isKeyed);
+    });
+  }
+
+  async #store(message: wire.Message, isKeyed: boolean): Promise<Run<Json<Result>>> {
+    const { remote } = this.queue;
+    const origin = withDepth(currentTrace());
+    message.properties = message.properties ? { ...message.properties, ...origin } : origin;
     const { messageId, repeat } = await remote.sends.add(message).catch((cause: unknown) => {
       if (!(cause instanceof Unavailable && message.once)) throw cause;
       // The last try cannot speak for the earlier ones.
@@ -56,7 +80,7 @@ export class JobFunction<Args, Result> {
         cause,
       });
     });
-    if (repeat && (options?.id ?? options?.uniqueKey)) {
+    if (repeat && isKeyed) {
       const first = await remote.statuses.add(messageId, 0).catch(() => undefined);
       if (first?.tag && first.tag !== this.name) {
         const advice = `a queue's functions share them, so add a prefix such as "${this.name}/"`;
@@ -98,7 +122,7 @@ export class JobFunction<Args, Result> {
   /** Runs the handler here, without a server. Arguments and result still pass through JSON. */
   async invoke<Checkpoint>(
     args: Sendable<Args>,
-    job = new Job<Checkpoint>(),
+    job = new Job<Checkpoint>({ function: this.name }),
   ): Promise<Json<Result>> {
     return decode(
       await this.execute(newMessage(this.name, args, {}, this.#onArgumentChange).body, job as Job),

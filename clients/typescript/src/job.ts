@@ -3,6 +3,7 @@ import { JobFailed } from "./errors.js";
 import { describeError } from "./failure.js";
 import { decode, encode, type Json } from "./json.js";
 import { checkCall, checkName, childId } from "./message.js";
+import { fromProperties, type Metadata } from "./metadata.js";
 
 type ResultOf<Child> = Child extends Call<infer Result> ? Result : never;
 type Results<Calls> = { -readonly [Index in keyof Calls]: ResultOf<Calls[Index]> };
@@ -16,6 +17,12 @@ export class Job<Checkpoint = unknown> {
   readonly id: string;
   /** Counts from 1. */
   readonly attempt: number;
+  /** True if no retry follows a failure of this attempt. */
+  readonly isLastAttempt: boolean;
+  /** The name of the job's function. */
+  readonly function: string;
+  /** What the sender and its hooks have attached. */
+  readonly metadata: Readonly<Metadata>;
   readonly tenant: string | undefined;
   /** The planned time, if a schedule has sent the job. */
   readonly tick: Date | undefined;
@@ -26,6 +33,9 @@ export class Job<Checkpoint = unknown> {
     fields: {
       id?: string;
       attempt?: number;
+      isLastAttempt?: boolean;
+      function?: string;
+      metadata?: Metadata;
       tenant?: string;
       tick?: Date;
       checkpoint?: Checkpoint;
@@ -34,6 +44,9 @@ export class Job<Checkpoint = unknown> {
   ) {
     this.id = fields.id ?? "test";
     this.attempt = fields.attempt ?? 1;
+    this.isLastAttempt = fields.isLastAttempt ?? false;
+    this.function = fields.function ?? "test";
+    this.metadata = fields.metadata ?? {};
     this.tenant = fields.tenant;
     this.tick = fields.tick;
     this.#checkpoint = fields.checkpoint;
@@ -109,7 +122,13 @@ export class Job<Checkpoint = unknown> {
   protected join(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
     const children = calls.map(async ({ target, message }, index) => {
       const id = childId(this.id, name, index);
-      const child = new Job({ id, tenant: message.tenant ?? this.tenant, signal: this.signal });
+      const child = new Job({
+        id,
+        function: target.name,
+        metadata: fromProperties(message.properties),
+        tenant: message.tenant ?? this.tenant,
+        signal: this.signal,
+      });
       try {
         return decode(await target.execute(message.body, child));
       } catch (error) {

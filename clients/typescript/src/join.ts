@@ -165,7 +165,7 @@ class Children {
       once,
       tenant: message.tenant ?? parent.properties.tenant,
       priority: message.priority ?? (settings.ordered ? undefined : parent.priority),
-      properties,
+      properties: { ...message.properties, ...properties },
     }));
     await Promise.all(children.map((child) => this.#queue.sends.add(child, 0)));
   }

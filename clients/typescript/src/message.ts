@@ -1,6 +1,7 @@
 // Turns a call into a message, and names jobs.
 import { createHash, randomUUID } from "node:crypto";
 import { encode, isObject, type OnChange } from "./json.js";
+import { type Metadata, toProperties } from "./metadata.js";
 import { checkOptions } from "./options.js";
 import { milliseconds, timeOf } from "./time.js";
 import type * as wire from "./wire.js";
@@ -18,6 +19,7 @@ const SEND_OPTIONS = [
   "expireAt",
   "uniqueKey",
   "orderKey",
+  "metadata",
 ] as const;
 
 /** The options of one job. */
@@ -40,6 +42,8 @@ export interface SendOptions {
   id?: string | undefined;
   /** In an ordered queue, jobs with the same key run one at a time, in order. */
   orderKey?: string | undefined;
+  /** Texts that the handler and its hooks read as `job.metadata`. */
+  metadata?: Metadata | undefined;
 }
 
 export function newMessage(
@@ -70,7 +74,7 @@ export function newMessage(
     deliverAt: timeOf("runAt", runAt),
     expireAfterMs: milliseconds("expireAfterMs", expireAfterMs),
     expireAt: timeOf("expireAt", expireAt),
-    properties: undefined,
+    properties: options.metadata === undefined ? undefined : toProperties(options.metadata),
   };
 }
 

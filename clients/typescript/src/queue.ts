@@ -1,12 +1,23 @@
 import type { Call } from "./call.js";
 import { Client } from "./client.js";
 import type { Definitions } from "./delivery.js";
-import { drain } from "./drain.js";
-import { type Handler, type Implementation, JobFunction } from "./job-function.js";
+import { drain, type DrainOptions } from "./drain.js";
+import { checkHook, type Hook, Starts } from "./hooks.js";
+import { type Handler, type Implementation, JobFunction, type Send } from "./job-function.js";
+import type { Job } from "./job.js";
+import {
+  countJobs,
+  type Counts,
+  listJobs,
+  type ListOptions,
+  redriveJobs,
+  type Selection,
+} from "./manage.js";
 import { isReload, type Origin, originOf } from "./origin.js";
 import { RemoteQueue } from "./remote-queue.js";
 import { Schedule, type ScheduleOptions } from "./schedule.js";
 import type { Schema } from "./schema.js";
+import type { Status } from "./status.js";
 import { Worker, type WorkOptions } from "./worker.js";
 
 /** Jobs a second, or a text such as `30/m`. */
@@ -52,7 +63,13 @@ const defaultClient = new Client();
 export class Queue {
   readonly #client: Client;
   readonly #settings: object;
-  readonly #definitions: Definitions = { functions: new Map(), schedules: new Map() };
+  readonly #definitions: Definitions = {
+    functions: new Map(),
+    schedules: new Map(),
+    jobHooks: [],
+    starts: new Starts(),
+  };
+  readonly #sendHooks: Hook<Send>[] = [];
   readonly #origins = new Map<string, Origin>();
   #remote?: RemoteQueue;
 
@@ -109,14 +126,44 @@ export class Queue {
     schedules.set(schedule.name, schedule);
   }
 
+  /** Adds work, such as loading a model, that each process does once before it runs jobs. */
+  onStart(hook: () => unknown): void {
+    this.#definitions.starts.add(hook);
+  }
+
+  /** Surrounds each attempt. `next` runs the handler, and has its result or its error. */
+  aroundJob(hook: Hook<Job>): void {
+    this.#definitions.jobHooks.push(checkHook(hook));
+  }
+
+  /** Surrounds each `send`. `next` stores the job, with the metadata as it is then. */
+  aroundSend(hook: Hook<Send>): void {
+    this.#sendHooks.push(checkHook(hook));
+  }
+
+  /** Returns the number of jobs in each state. */
+  async counts(): Promise<Counts> {
+    return countJobs(this.remote);
+  }
+
+  /** Yields the jobs in one state. */
+  jobs(options: ListOptions): AsyncGenerator<Status, void> {
+    return listJobs(this.remote, options);
+  }
+
+  /** Lets the selected failed and expired jobs, by default all, begin again. Returns their number. */
+  async redrive(selection: Selection = {}): Promise<number> {
+    return redriveJobs(this.remote, selection);
+  }
+
   /** Runs jobs until SIGTERM, SIGINT or the option `signal`, and then finishes the running ones. */
   async work(options: WorkOptions = {}): Promise<void> {
     await new Worker(this.remote, this.#definitions, options).run();
   }
 
   /** For tests: runs the ready jobs and their joins, and returns the number of jobs. */
-  async drain(): Promise<number> {
-    return drain(this.remote, this.#definitions);
+  async drain(options: DrainOptions = {}): Promise<number> {
+    return drain(this.remote, this.#definitions, options);
   }
 
   /** Returns whether a name is free, or belongs to a module that is being reloaded. */
@@ -133,6 +180,11 @@ export class Queue {
   /** @internal */
   warnOnce(text: string): void {
     this.#client.warnOnce(text);
+  }
+
+  /** @internal */
+  get sendHooks(): readonly Hook<Send>[] {
+    return this.#sendHooks;
   }
 
   /** @internal */

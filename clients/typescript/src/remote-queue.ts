@@ -8,7 +8,7 @@ const LONG_WAIT_MS = 5000;
 const NEIGHBOURS_MAX = 100;
 
 interface Description {
-  settings: { ordered?: boolean };
+  settings: { ordered?: boolean; retries?: number; jobTimeoutMs?: number };
   warnings?: string[];
 }
 
@@ -22,6 +22,8 @@ export class RemoteQueue {
   readonly #neighbours = new Map<string, RemoteQueue>();
   #hasWaitedLong = false;
   #description?: Description;
+  /** Unlike the description, they stay while a missing queue is created again. */
+  #settings: Description["settings"] = {};
 
   constructor(
     readonly connection: Connection,
@@ -56,9 +58,15 @@ export class RemoteQueue {
         method: "PUT",
         signal,
       });
+      this.#settings = this.#description.settings;
       for (const warning of this.#description.warnings ?? []) this.connection.warnRarely(warning);
     }
     return this.#description;
+  }
+
+  /** Judges by the settings that the server has last told. */
+  isLastAttempt({ deliveryAttempt }: wire.Received): boolean {
+    return deliveryAttempt > (this.#settings.retries ?? Infinity);
   }
 
   async receive(request: { waitMs: number }, signal?: AbortSignal): Promise<wire.Received[]> {

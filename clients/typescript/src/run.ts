@@ -1,6 +1,7 @@
 import { readCheckpoint } from "./checkpoint.js";
 import { fromFailure, hasCode, isQueueMissing, JobNotFound, Unavailable } from "./errors.js";
 import { readEvents } from "./events.js";
+import { changeJobs, readWithMessage } from "./manage.js";
 import { childId } from "./message.js";
 import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
@@ -36,11 +37,27 @@ export class Run<Result = unknown> {
     return resultOf(this.id, await this.#queue.ends.wait(this.id, options.signal)) as Result;
   }
 
-  /** Returns the job's current status. */
-  async status(): Promise<Status> {
-    const job = await this.#queue.statuses.add(this.id);
+  /** Returns the job's current status. Its `arguments` need a worker's permissions. */
+  async status(options: { arguments?: boolean | undefined } = {}): Promise<Status> {
+    const job = await (options?.arguments
+      ? readWithMessage(this.#queue, this.id)
+      : this.#queue.statuses.add(this.id));
     if (!job) throw new JobNotFound(this.id);
     return statusOf(job);
+  }
+
+  /** Ends the job's delay, backoff or snooze now. Returns false if it has none. */
+  async retry(): Promise<boolean> {
+    const { state } = await this.status();
+    const action = state === "scheduled" ? "run" : "retry";
+    return (await changeJobs(this.#queue, action, { id: this.id })) > 0;
+  }
+
+  /** Lets a failed or expired job begin again at its first attempt. Returns false for any other. */
+  async redrive(): Promise<boolean> {
+    if ((await changeJobs(this.#queue, "redrive", { id: this.id })) > 0) return true;
+    await this.status();
+    return false;
   }
 
   /** Yields the status at once and at each change, through outages. The last one is the end. */

@@ -97,7 +97,7 @@ export class Schedule {
         messageId,
         once: true,
         uniqueKey: this.#uniqueKey,
-        properties: { [TICK_PROPERTY]: time },
+        properties: { ...message.properties, [TICK_PROPERTY]: time },
       };
       const { messageId: stored } = await target.queue.remote.sends.add(job, 0);
       if (stored !== messageId) {

@@ -1,3 +1,4 @@
+import { decode } from "./json.js";
 import type * as wire from "./wire.js";
 
 /** A job at one moment. */
@@ -14,6 +15,14 @@ export interface Status {
   readonly worker?: string | undefined;
   /** The latest error, with its stack. */
   readonly error?: string | undefined;
+  /** The name of the job's function. */
+  readonly function?: string | undefined;
+  /** Only with the option `arguments`, and while the server has them. */
+  readonly arguments?: unknown;
+  readonly sentAt?: Date | undefined;
+  /** The start of the latest attempt. */
+  readonly startedAt?: Date | undefined;
+  readonly endedAt?: Date | undefined;
 }
 
 export function statusOf(job: wire.Job): Status {
@@ -26,5 +35,14 @@ export function statusOf(job: wire.Job): Status {
     progressText: progress?.text,
     worker,
     error,
+    function: job.tag,
+    arguments: decode(job.message?.body),
+    sentAt: dateOf(job.storedAt),
+    startedAt: dateOf(job.startedAt),
+    endedAt: dateOf(job.endedAt),
   };
+}
+
+function dateOf(time: number | undefined): Date | undefined {
+  return time ? new Date(time) : undefined;
 }

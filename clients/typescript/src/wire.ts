@@ -77,6 +77,8 @@ export interface Job {
   attempts: number;
   tag?: string;
   reason?: { reason: string };
+  storedAt?: number;
+  startedAt?: number;
   endedAt?: number;
   worker?: string;
   progress?: Progress;
@@ -97,4 +99,36 @@ export interface Jobs {
 
 export interface Results<Result = object> {
   results: (Result & { error?: Failure; warnings?: string[] })[];
+}
+
+export interface MissingBroker {
+  broker: string;
+  message: string;
+}
+
+export interface Counts {
+  counts: Record<Exclude<Job["state"], "finished">, number>;
+  unavailable?: MissingBroker[];
+}
+
+export interface Page {
+  jobs: Job[];
+  next?: string;
+  unavailable?: MissingBroker[];
+}
+
+export interface Conditions {
+  id?: string;
+  tag?: string;
+  tenant?: string;
+  error?: string;
+  all?: boolean;
+}
+
+export interface Change {
+  jobs: number;
+  refused?: number;
+  refusals?: { messageId: string; reason: string }[];
+  next?: string;
+  unavailable?: MissingBroker[];
 }

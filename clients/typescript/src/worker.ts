@@ -114,6 +114,7 @@ export class Worker {
     const { queue } = this;
     const { signal } = this.#end;
     await queue.connection.repeat(() => queue.create(signal), signal);
+    await this.definitions.starts.run();
     if (this.#state !== "starting") return;
     const { functions, schedules } = this.definitions;
     if (schedules.size === 0 && ![...functions.values()].some((it) => it.hasHandler)) {
@@ -214,7 +215,7 @@ export class Worker {
   }
 
   async #process(message: wire.Received): Promise<void> {
-    const job = new Delivery(this.queue, this.#reports, message);
+    const job = new Delivery(this.queue, this.#reports, message, this.queue.isLastAttempt(message));
     this.#running.set(job, message.delivery);
     try {
       // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.

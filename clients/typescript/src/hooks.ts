@@ -1,0 +1,59 @@
+// The application's code that surrounds each job and each send.
+
+/** Surrounds some work. It calls `next`, which does that work. */
+export type Hook<Subject> = (subject: Subject, next: () => Promise<unknown>) => unknown;
+
+export function checkHook<Given>(hook: Given): Given {
+  if (typeof hook !== "function") throw new TypeError("a hook must be a function");
+  return hook;
+}
+
+/**
+ * Runs the work inside the hooks, of which the first is the outermost.
+ *
+ * The outcome is that of the work, unless a hook throws. So a hook that forgets `return` loses no
+ * result, and one that reports an error and forgets `throw` turns no failure into a success.
+ */
+export async function surround<Subject, Result>(
+  hooks: readonly Hook<Subject>[],
+  subject: Subject,
+  work: () => Promise<Result>,
+): Promise<Result> {
+  const [hook, ...innerHooks] = hooks;
+  if (!hook) return work();
+  let outcome: Promise<Result> | undefined;
+  const next = () => {
+    outcome = surround(innerHooks, subject, work);
+    // A hook that does not await it must not end the process with an unhandled rejection.
+    outcome.catch(() => undefined);
+    return outcome;
+  };
+  try {
+    await hook(subject, next);
+  } catch (error) {
+    // The work must not go on after its job has ended.
+    await outcome?.catch(() => undefined);
+    throw error;
+  }
+  if (!outcome) throw new TypeError("a hook has returned too early; let it await next()");
+  return outcome;
+}
+
+/** Work that is done once in a process, before its first job. */
+export class Starts {
+  readonly #pending: (() => unknown)[] = [];
+  #running?: Promise<void>;
+
+  add(hook: () => unknown): void {
+    this.#pending.push(checkHook(hook));
+  }
+
+  /** Runs the hooks that have not yet succeeded, one after another. */
+  run(): Promise<void> {
+    return (this.#running ??= this.#runPending().finally(() => (this.#running = undefined)));
+  }
+
+  async #runPending(): Promise<void> {
+    for (let hook; (hook = this.#pending[0]); this.#pending.shift()) await hook();
+  }
+}

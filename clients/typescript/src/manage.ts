@@ -1,0 +1,157 @@
+// Counts, lists and changes the jobs of a queue.
+import { hasCode, isQueueMissing, Unavailable } from "./errors.js";
+import { checkOptions } from "./options.js";
+import type { RemoteQueue } from "./remote-queue.js";
+import { type Status, statusOf } from "./status.js";
+import type * as wire from "./wire.js";
+
+const PAGE_JOBS = 200;
+/** With arguments, each job of a page takes a request, and may have 4 MiB. */
+const DETAILED_PAGE_JOBS = 16;
+
+/** The number of jobs in each state. Snoozed jobs count as `retrying`. */
+export type Counts = Record<Exclude<wire.Job["state"], "finished">, number>;
+
+/** Selects the jobs that meet all conditions. */
+export interface Selection {
+  /** A function, or its name. */
+  function?: string | { get(id: string): unknown } | undefined;
+  tenant?: string | undefined;
+  /** A part of the last error. */
+  error?: string | undefined;
+}
+
+/** The options of a list. */
+export interface ListOptions extends Selection {
+  state: keyof Counts;
+  /** Reads each job's arguments too, with one more request for each. */
+  arguments?: boolean | undefined;
+}
+
+export async function countJobs(queue: RemoteQueue): Promise<Counts> {
+  return queue.connection.repeat(async () => {
+    const response = await get<wire.Counts>(queue, "counts");
+    checkComplete(response?.unavailable, "its jobs cannot be counted");
+    const unfinished = { scheduled: 0, waiting: 0, running: 0, retrying: 0 };
+    return response?.counts ?? { ...unfinished, succeeded: 0, failed: 0, cancelled: 0, expired: 0 };
+  });
+}
+
+export async function* listJobs(
+  queue: RemoteQueue,
+  options: ListOptions,
+): AsyncGenerator<Status, void> {
+  checkOptions(options, ["state", "function", "tenant", "error", "arguments"]);
+  const max = options.arguments ? DETAILED_PAGE_JOBS : PAGE_JOBS;
+  const query = new URLSearchParams({
+    state: options.state,
+    max: String(max),
+    ...conditionsOf(options),
+  });
+  let unavailable;
+  for (;;) {
+    const page = await queue.connection.repeat(() =>
+      get<wire.Page>(queue, `jobs?${query.toString()}`),
+    );
+    if (!page) return;
+    unavailable ??= page.unavailable;
+    for (const job of options.arguments ? await withMessages(queue, page.jobs) : page.jobs) {
+      yield statusOf(job);
+    }
+    if (page.next === undefined) break;
+    query.set("cursor", page.next);
+  }
+  checkComplete(unavailable, "the list lacks its jobs");
+}
+
+function withMessages(queue: RemoteQueue, jobs: wire.Job[]): Promise<wire.Job[]> {
+  const detailed = jobs.map(async (job) => {
+    const message = (await readWithMessage(queue, job.messageId))?.message;
+    return { ...job, message };
+  });
+  return Promise.all(detailed);
+}
+
+/** Returns the job with its body, or `undefined` if no broker has it. */
+export function readWithMessage(queue: RemoteQueue, id: string): Promise<wire.Job | undefined> {
+  const path = `jobs/${encodeURIComponent(id)}?include=message`;
+  return queue.connection.repeat(() => get<wire.Job>(queue, path));
+}
+
+export function redriveJobs(queue: RemoteQueue, selection: Selection): Promise<number> {
+  checkOptions(selection, ["function", "tenant", "error"]);
+  const conditions = conditionsOf(selection);
+  // A variable that happens to be unset must not select every job.
+  const unset = Object.entries(selection).find(([, value]) => value === undefined);
+  if (unset) throw new TypeError(`${unset[0]} is undefined; give it a value, or leave it out`);
+  return changeJobs(
+    queue,
+    "redrive",
+    Object.keys(conditions).length > 0 ? conditions : { all: true },
+  );
+}
+
+/** Applies an action to the selected jobs, and returns their number. */
+export async function changeJobs(
+  queue: RemoteQueue,
+  action: "retry" | "run" | "redrive",
+  conditions: wire.Conditions,
+): Promise<number> {
+  const { connection } = queue;
+  let count = 0;
+  let cursor: string | undefined;
+  let unavailable;
+  do {
+    const change = await connection
+      .repeat(() =>
+        connection.request<wire.Change>(`${queue.path}/${action}`, { ...conditions, cursor }),
+      )
+      .catch(unlessMissing);
+    if (!change) break;
+    count += change.jobs;
+    cursor = change.next;
+    unavailable ??= change.unavailable;
+    const [refusal] = change.refusals ?? [];
+    if (refusal) {
+      const example = `such as ${refusal.messageId}: ${refusal.reason}`;
+      connection.warn(`${change.refused} jobs of ${queue.name} cannot be redriven, ${example}`);
+    }
+  } while (cursor !== undefined);
+  // A job with an id is on one broker only.
+  if (conditions.id === undefined || count === 0) {
+    checkComplete(unavailable, `only ${count} jobs were changed; repeat the call when it is back`);
+  }
+  return count;
+}
+
+function conditionsOf({ function: target, tenant, error }: Selection): Record<string, string> {
+  const tag = typeof target === "object" ? (target as { name?: unknown }).name : target;
+  if (target !== undefined && typeof tag !== "string") {
+    throw new TypeError("function must be a result of queue.job(), or its name");
+  }
+  const entries = Object.entries({ tag, tenant, error });
+  return Object.fromEntries(entries.filter(([, value]) => value !== undefined)) as Record<
+    string,
+    string
+  >;
+}
+
+function get<Response>(queue: RemoteQueue, path: string): Promise<Response | undefined> {
+  return queue.connection
+    .request<Response>(`${queue.path}/${path}`, undefined, { method: "GET" })
+    .catch(unlessMissing);
+}
+
+/** A queue has no jobs until its first send creates it. */
+function unlessMissing(error: unknown): undefined {
+  if (isQueueMissing(error) || hasCode(error, "NOT_FOUND", "MESSAGE_NOT_FOUND")) return undefined;
+  throw error;
+}
+
+function checkComplete(unavailable: wire.MissingBroker[] | undefined, effect: string): void {
+  const [missing] = unavailable ?? [];
+  if (!missing) return;
+  throw new Unavailable(
+    `broker ${missing.broker} is unavailable (${missing.message}), so ${effect}`,
+  );
+}
