@@ -20,20 +20,26 @@ const undiciAsModule = {
 };
 
 const common = { bundle: true, platform: "node", target: "node20", plugins: [undiciAsModule] };
-const thread = await build({ ...common, entryPoints: ["src/session-thread.ts"], write: false });
+const thread = await build({
+  ...common,
+  entryPoints: ["src/worker/keeper-thread.ts"],
+  write: false,
+});
 
 rmSync("dist", { recursive: true, force: true });
 for (const [format, extension] of Object.entries({ esm: ".js", cjs: ".cjs" })) {
   await build({
     ...common,
     entryPoints: ["src/index.ts", "src/testing.ts"],
-    define: { SESSION_THREAD_SOURCE: JSON.stringify(thread.outputFiles[0].text) },
+    define: { KEEPER_THREAD_SOURCE: JSON.stringify(thread.outputFiles[0].text) },
     inject: ["src/real-timers.ts"],
     format,
     outdir: "dist",
     outExtension: { ".js": extension },
   });
 }
+
+await build({ ...common, entryPoints: ["src/cli.ts"], format: "esm", outdir: "dist" });
 
 // Both kinds of module can import CommonJS declarations, and then see the same classes.
 mkdirSync("dist/types");

@@ -8,6 +8,7 @@ import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
 import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
+import type { ProgressBox } from "./progress-box.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
 import { Run } from "./run.js";
@@ -17,6 +18,7 @@ import { UnknownArguments } from "./schema.js";
 import { pause } from "./time.js";
 import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
+import type { Keeper } from "./worker/keeper.js";
 
 const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
@@ -33,10 +35,24 @@ export interface Definitions {
   starts: Starts;
 }
 
+export interface ServedQueue {
+  queue: RemoteQueue;
+  definitions: Definitions;
+}
+
+/** A queue, with all that its jobs need in this process. */
+export interface Source extends ServedQueue {
+  reports: Reports;
+  keeper?: Keeper;
+  /** A test has no newer workers to which it could leave a job with an unknown argument. */
+  isTest?: boolean;
+}
+
 /** A job that a worker has received. It runs the handler, and decides the outcome. */
 export class Delivery extends Job {
   /** Set if the handler or a hook has failed the attempt. */
   failure?: { thrown: unknown };
+  readonly #source: Source;
   readonly #queue: RemoteQueue;
   readonly #reports: ReturnType<Reports>;
   readonly #message: wire.Received;
@@ -49,18 +65,14 @@ export class Delivery extends Job {
   #saves?: Promise<unknown>;
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
+  #progressBox?: ProgressBox;
   #parentCheck?: NodeJS.Timeout;
   #openJoins = 0;
   #isForNewerCode = false;
   #isReporting = false;
   #hasEnded = false;
 
-  constructor(
-    queue: RemoteQueue,
-    reports: Reports,
-    message: wire.Received,
-    isLastAttempt: boolean,
-  ) {
+  constructor(source: Source, message: wire.Received, isLastAttempt: boolean) {
     const stored = readCheckpoint(message.checkpoint);
     const { tenant, [TICK_PROPERTY]: tick } = message.properties;
     super({
@@ -73,8 +85,9 @@ export class Delivery extends Job {
       tick: tick ? new Date(tick) : undefined,
       checkpoint: stored.value,
     });
-    this.#queue = queue;
-    this.#reports = reports(message);
+    this.#source = source;
+    this.#queue = source.queue;
+    this.#reports = source.reports(message);
     this.#message = message;
     this.#stored = stored;
   }
@@ -87,14 +100,9 @@ export class Delivery extends Job {
     this.#controller.abort((this.#stopped ??= new Stopped(reason)));
   }
 
-  /**
-   * Returns the outcome, or `undefined` if the end of the session is to release the job.
-   * A test has no newer workers to which it could leave a job with an unknown argument.
-   */
-  async run(
-    { functions, schedules, jobHooks }: Definitions,
-    isTest = false,
-  ): Promise<Outcome | undefined> {
+  /** Returns the outcome, or `undefined` if the end of the session is to release the job. */
+  async run(): Promise<Outcome | undefined> {
+    const { functions, schedules } = this.#source.definitions;
     const { tag = "", body } = this.#message;
     if (tag === TICK_TAG) return this.#fire(schedules);
     if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
@@ -116,7 +124,7 @@ export class Delivery extends Job {
       }
       if (this.#stopped) throw this.#stopped;
       const result = await traced(this.#queue.name, this.#message, () =>
-        runningJob.run(this.#message, () => this.#execute(target, jobHooks, isTest)),
+        runningJob.run(this.#message, () => this.#execute(target)),
       );
       outcome = ["ack", { result }];
     } catch (error) {
@@ -128,6 +136,7 @@ export class Delivery extends Job {
       if (outcome?.[1].error !== undefined && !this.#waiting) this.failure = { thrown: error };
     } finally {
       this.#hasEnded = true;
+      this.#progressBox?.close();
       clearTimeout(this.#parentCheck);
     }
     // `Promise.all` of two joins rejects while the second is still sending.
@@ -136,17 +145,14 @@ export class Delivery extends Job {
     return this.#waiting ? this.#outcomeOf(this.#waiting) : outcome;
   }
 
-  async #execute(
-    target: JobFunction<never, unknown>,
-    hooks: Hook<Job>[],
-    isTest: boolean,
-  ): Promise<string | undefined> {
+  async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
+    const hooks = this.#source.definitions.jobHooks;
     let args: unknown;
     try {
       args = target.parse(this.#message.body);
       if (args instanceof Promise) args = await args;
     } catch (error) {
-      this.#isForNewerCode = error instanceof UnknownArguments && !isTest;
+      this.#isForNewerCode = error instanceof UnknownArguments && !this.#source.isTest;
       // The hooks hear of invalid arguments. A job that is left to others has not failed.
       await surround(this.#isForNewerCode ? [] : hooks, this, () => Promise.reject(error as Error));
     }
@@ -189,7 +195,11 @@ export class Delivery extends Job {
         "job.progress takes a fraction from 0 to 1, not a percentage",
       );
     }
+    if (this.#hasEnded) return;
     this.#progress = { fraction, text };
+    const { target } = this.#queue.connection;
+    this.#progressBox ??= this.#source.keeper?.relayProgress(target, this.#message.receiptHandle);
+    this.#progressBox?.write(this.#progress);
     if (!this.#isReporting) void this.#sendProgress();
   }
 
@@ -210,9 +220,7 @@ export class Delivery extends Job {
   }
 
   #outcomeOf(thrown: unknown): Outcome | undefined {
-    if (this.#stopped?.reason === "shutdown") return undefined;
-    if (this.#stopped?.reason === "cancelled") return ["nack", {}];
-    if (this.#stopped) return ["nack", { error: this.#stopped.message }];
+    if (this.#stopped) return outcomeOfStop(this.#stopped);
     const meaning = meaningOf(thrown);
     if (meaning instanceof Snooze) {
       const snooze = { count: false, delayMs: meaning.delayMs };
@@ -256,10 +264,14 @@ export class Delivery extends Job {
 
   async #sendProgress(): Promise<void> {
     this.#isReporting = true;
+    // If the handler now blocks, the keeper sends its later reports, which this one must not undo.
+    await Promise.resolve();
     while (this.#progress && !this.#hasEnded) {
       const report = { receiptHandle: this.#message.receiptHandle, progress: this.#progress };
+      const version = this.#progressBox?.version ?? 0;
       this.#progress = undefined;
       const isLeased = await this.#reports.extend.add(report, 0).catch(() => true);
+      if (this.#progressBox) this.#progressBox.delivered = version;
       if (!isLeased && !this.#hasEnded) await this.#stopAsLost();
       await pause(PROGRESS_INTERVAL_MS);
     }
@@ -319,6 +331,12 @@ export class Delivery extends Job {
     const error = `${problem}; deploy one, and redrive the job`;
     return ["nack", { retry: false, error, checkpoint: writeCheckpoint(this.#stored) }];
   }
+}
+
+/** Returns the outcome of a job that has not succeeded after its stop. */
+export function outcomeOfStop({ reason, message }: Stopped): Outcome | undefined {
+  if (reason === "shutdown") return undefined;
+  return ["nack", reason === "cancelled" ? {} : { error: message }];
 }
 
 /** Asks once, and takes a job that it cannot read for lost. */

@@ -1,4 +1,4 @@
-import { type Definitions, Delivery } from "./delivery.js";
+import { type Definitions, Delivery, type ServedQueue } from "./delivery.js";
 import { changeJobs } from "./manage.js";
 import { randomId } from "./message.js";
 import { checkOptions } from "./options.js";
@@ -22,14 +22,14 @@ export interface DrainOptions {
 
 /** Runs the ready jobs one at a time, and returns their number. */
 export async function drain(
-  queue: RemoteQueue,
-  definitions: Definitions,
+  { queue, definitions }: ServedQueue,
   options: DrainOptions,
 ): Promise<number> {
   checkOptions(options, ["throwErrors", "skipDelays"]);
   await definitions.starts.run();
   const { connection } = queue;
   const reports = newReports(connection);
+  const source = { queue, definitions, reports, isTest: true };
   const jobs = new Set<string>();
   const parents = new Set<string>();
   let mayHaveJoined = false;
@@ -41,8 +41,8 @@ export async function drain(
     const [message] = await connection.repeat(() => queue.receive(request));
     if (message) {
       dueJobs--;
-      const delivery = new Delivery(queue, reports, message, queue.isLastAttempt(message));
-      const outcome = await delivery.run(definitions, true);
+      const delivery = new Delivery(source, message, queue.isLastAttempt(message));
+      const outcome = await delivery.run();
       if (outcome) await settle(queue, reports, message, outcome);
       if (options.throwErrors && delivery.failure) throw delivery.failure.thrown;
       jobs.add(message.messageId);

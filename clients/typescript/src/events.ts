@@ -1,4 +1,4 @@
-// Reads Server-Sent Events. The session's thread has a copy, which stays small without undici.
+// Reads Server-Sent Events. The keeper's thread has a copy, which stays small without undici.
 import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
 import { text } from "node:stream/consumers";

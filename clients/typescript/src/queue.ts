@@ -1,6 +1,7 @@
+import { WORK } from "./brand.js";
 import type { Call } from "./call.js";
 import { Client } from "./client.js";
-import type { Definitions } from "./delivery.js";
+import type { Definitions, ServedQueue } from "./delivery.js";
 import { drain, type DrainOptions } from "./drain.js";
 import { checkHook, type Hook, Starts } from "./hooks.js";
 import { type Handler, type Implementation, JobFunction, type Send } from "./job-function.js";
@@ -18,7 +19,8 @@ import { RemoteQueue } from "./remote-queue.js";
 import { Schedule, type ScheduleOptions } from "./schedule.js";
 import type { Schema } from "./schema.js";
 import type { Status } from "./status.js";
-import { Worker, type WorkOptions } from "./worker.js";
+import type { WorkOptions } from "./worker/options.js";
+import { startWorker } from "./worker/start.js";
 
 /** Jobs a second, or a text such as `30/m`. */
 type Rate = number | `${number}/${"s" | "m" | "h"}`;
@@ -158,12 +160,12 @@ export class Queue {
 
   /** Runs jobs until SIGTERM, SIGINT or the option `signal`, and then finishes the running ones. */
   async work(options: WorkOptions = {}): Promise<void> {
-    await new Worker(this.remote, this.#definitions, options).run();
+    await startWorker([this], options);
   }
 
   /** For tests: runs the ready jobs and their joins, and returns the number of jobs. */
   async drain(options: DrainOptions = {}): Promise<number> {
-    return drain(this.remote, this.#definitions, options);
+    return drain(this.served, options);
   }
 
   /** Returns whether a name is free, or belongs to a module that is being reloaded. */
@@ -188,6 +190,16 @@ export class Queue {
   }
 
   /** @internal */
+  get [WORK](): typeof work {
+    return work;
+  }
+
+  /** @internal */
+  get served(): ServedQueue {
+    return { queue: this.remote, definitions: this.#definitions };
+  }
+
+  /** @internal */
   get remote(): RemoteQueue {
     const { connection } = this.#client;
     if (this.#remote?.connection !== connection) {
@@ -195,4 +207,13 @@ export class Queue {
     }
     return this.#remote;
   }
+}
+
+/** Runs the jobs of several queues in one worker, which shares its concurrency among them. */
+export async function work(queues: readonly Queue[], options: WorkOptions = {}): Promise<void> {
+  const isList = Array.isArray(queues) && queues.every((queue) => queue instanceof Queue);
+  if (!isList || queues.length === 0) {
+    throw new TypeError("work takes a list of queues, as in work([videos, mails])");
+  }
+  await startWorker([...new Set(queues)], options);
 }

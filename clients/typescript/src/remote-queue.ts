@@ -6,6 +6,8 @@ import type * as wire from "./wire.js";
 
 const LONG_WAIT_MS = 5000;
 const NEIGHBOURS_MAX = 100;
+/** A queue that sets none has that of its sidecar, which is this by default. */
+const JOB_TIMEOUT_MS = 3 * 3_600_000;
 
 interface Description {
   settings: { ordered?: boolean; retries?: number; jobTimeoutMs?: number };
@@ -62,6 +64,18 @@ export class RemoteQueue {
       for (const warning of this.#description.warnings ?? []) this.connection.warnRarely(warning);
     }
     return this.#description;
+  }
+
+  /** Asks once for the settings, which a command may have changed. */
+  async refreshSettings(signal: AbortSignal): Promise<void> {
+    const description = await this.connection
+      .request<Description>(`/queues/${this.name}`, undefined, { method: "GET", signal })
+      .catch(() => undefined);
+    if (description) this.#settings = description.settings;
+  }
+
+  get jobTimeoutMs(): number {
+    return this.#settings.jobTimeoutMs ?? JOB_TIMEOUT_MS;
   }
 
   /** Judges by the settings that the server has last told. */

@@ -118,7 +118,10 @@ describe("the package", { concurrency: 2 }, () => {
     const script = `import("waybill-queue").then((it) =>
       console.log(it.Fail === require("waybill-queue").Fail, ...Object.keys(it)))`;
     const names = "Client Fail Job JobFailed JobNotFound Queue Rejected RetryAfter Snooze Stopped";
-    assert.equal(await node(["-e", script]).succeeds(), `true ${names} Unavailable WaybillError\n`);
+    assert.equal(
+      await node(["-e", script]).succeeds(),
+      `true ${names} Unavailable WaybillError work\n`,
+    );
   });
 });
 

@@ -1,8 +1,10 @@
 // One test's queue, behind a proxy that records the library's requests and can lose responses.
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer, type IncomingMessage, request, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
+import { join } from "node:path";
 import { pipeline } from "node:stream/promises";
 import { text } from "node:stream/consumers";
 import type { TestContext } from "node:test";
@@ -14,9 +16,10 @@ import {
   type QueueOptions,
   type Run,
   type Status,
+  work,
   type WorkOptions,
 } from "waybill-queue";
-import { node, Process, type Server, until, WAYBILL } from "./processes.js";
+import { newFolder, node, PACKAGE, Process, type Server, until, WAYBILL } from "./processes.js";
 
 interface Exchange {
   path: string;
@@ -66,6 +69,11 @@ export class Scene {
     return new Queue(this.name, { client: this.client, ...options });
   }
 
+  /** Returns a further queue, whose name begins with that of the first. */
+  otherQueue(suffix: string | number, options: QueueOptions = {}): Queue {
+    return new Queue(`${this.name}-${suffix}`, { client: this.client, ...options });
+  }
+
   requests(pathEnd: string): Exchange[] {
     return this.#exchanges.filter(({ path }) => path.endsWith(pathEnd));
   }
@@ -83,9 +91,10 @@ export class Scene {
   }
 
   /** Starts a worker, and returns the function that stops it. */
-  work(options: WorkOptions = {}, queue = this.queue): () => Promise<void> {
+  work(options: WorkOptions = {}, queue: Queue | Queue[] = this.queue): () => Promise<void> {
     const controller = new AbortController();
-    const done = queue.work({ signal: controller.signal, drainTimeoutMs: 0, ...options });
+    const all = { signal: controller.signal, drainTimeoutMs: 0, ...options };
+    const done = Array.isArray(queue) ? work(queue, all) : queue.work(all);
     const stop = () => {
       controller.abort();
       return done;
@@ -101,6 +110,24 @@ export class Scene {
       WAYBILL_ENDPOINT: this.endpoint,
       ...variables,
     });
+    this.#stops.push(() => process.kill());
+    return process;
+  }
+
+  /** Returns the folder of an application. Its app.mjs exports `queue`, and then has this code. */
+  application(code: string): string {
+    const folder = newFolder();
+    mkdirSync(join(folder, "node_modules"));
+    symlinkSync(PACKAGE, join(folder, "node_modules/waybill-queue"));
+    const start = `import { Queue, work } from "waybill-queue";
+      export const queue = new Queue("${this.name}");`;
+    writeFileSync(join(folder, "app.mjs"), start + code);
+    return folder;
+  }
+
+  /** Runs Node in a folder. */
+  start(folder: string, args: string[], variables: object = {}): Process {
+    const process = node(args, { WAYBILL_ENDPOINT: this.endpoint, ...variables }, folder);
     this.#stops.push(() => process.kill());
     return process;
   }

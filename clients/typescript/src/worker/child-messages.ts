@@ -1,0 +1,26 @@
+// What a worker and its child processes tell each other.
+// The key `waybill` tells these messages from those of loaders and of `node --watch`.
+import type { Stopped } from "../errors.js";
+import type { Outcome } from "../reports.js";
+import type * as wire from "../wire.js";
+
+/** The variable that has a child's `Assignment`. */
+export const ASSIGNMENT = "WAYBILL_CHILD";
+
+export interface Assignment {
+  supervisor: number;
+  /** The names of the worker's queues. */
+  queues: string[];
+  tellsMemory: boolean;
+  testServer?: { endpoint: string };
+}
+
+export type ToChild =
+  | { waybill: "job"; queue: number; message: wire.Received; isLastAttempt: boolean }
+  | { waybill: "stop"; reason: Stopped["reason"] }
+  | { waybill: "exit" };
+
+export type FromChild =
+  | { waybill: "ready" }
+  | { waybill: "failed"; error: string }
+  | { waybill: "outcome"; outcome?: Outcome; memory?: number };

@@ -1,0 +1,205 @@
+// Runs a worker's jobs in child processes, so that ending one job ends no other.
+import { type ChildProcess, fork } from "node:child_process";
+import { fileURLToPath } from "node:url";
+import { outcomeOfStop, type Source } from "../delivery.js";
+import { Stopped, WaybillError } from "../errors.js";
+import type { Outcome } from "../reports.js";
+import { globals, TEST_SERVER } from "../test-endpoint.js";
+import type * as wire from "../wire.js";
+import { ASSIGNMENT, type Assignment, type FromChild, type ToChild } from "./child-messages.js";
+import { CLEANUP_MS } from "./limits.js";
+import type { ChildConfig } from "./options.js";
+import { killGroup } from "./process-group.js";
+import type { Attempt, Runner } from "./runner.js";
+
+/** Code that crashes right after its start must not keep a core busy. */
+const RESTART_MS = 1000;
+/** These options of Node choose what it runs, so a child must not inherit them. */
+const SCRIPT_OPTIONS = /^(-e|-p|-pe|--eval|--print|--input-type)(=|$)/;
+
+interface Child {
+  process: ChildProcess;
+  state: "loading" | "idle" | "busy" | "leaving";
+  jobs: number;
+  exited: Promise<void>;
+  stopped?: Stopped;
+  /** Ends the running attempt. */
+  resolve?: (outcome: Outcome | undefined) => void;
+}
+
+interface Listener {
+  /** The capacity has changed. */
+  onChange(): void;
+  onError(error: Error): void;
+  log(text: string): void;
+}
+
+export class Supervisor implements Runner {
+  readonly #children = new Set<Child>();
+  readonly #script: string;
+  #onReady?: () => void;
+  #isDraining = false;
+
+  constructor(
+    private readonly sources: readonly Source[],
+    private readonly config: ChildConfig,
+    private readonly listener: Listener,
+  ) {
+    const { module = process.argv[1] } = config;
+    if (!module) throw new TypeError("children need a script; give module: import.meta.url");
+    this.#script = String(module).startsWith("file:") ? fileURLToPath(module) : String(module);
+  }
+
+  get capacity(): number {
+    let count = 0;
+    for (const { state } of this.#children) if (state === "idle" || state === "busy") count++;
+    return count;
+  }
+
+  start(): Promise<void> {
+    for (let count = 0; count < this.config.count; count++) this.#spawn();
+    return new Promise((resolve) => (this.#onReady = resolve));
+  }
+
+  accept(source: Source, message: wire.Received): Attempt | undefined {
+    const child = [...this.#children].find(({ state }) => state === "idle");
+    if (!child) return undefined;
+    child.state = "busy";
+    child.stopped = undefined;
+    // The worker may still stop an attempt whose outcome is on its way, when the child has the next.
+    const number = ++child.jobs;
+    const isRunning = () => child.jobs === number && child.state === "busy";
+    return {
+      run: () => {
+        const queue = this.sources.indexOf(source);
+        const isLastAttempt = source.queue.isLastAttempt(message);
+        send(child, { waybill: "job", queue, message, isLastAttempt });
+        return new Promise((resolve) => (child.resolve = resolve));
+      },
+      stop: (reason) => {
+        if (!isRunning()) return;
+        child.stopped ??= new Stopped(reason);
+        send(child, { waybill: "stop", reason });
+      },
+      kill: () => {
+        if (isRunning()) kill(child);
+      },
+    };
+  }
+
+  drain(): void {
+    this.#isDraining = true;
+  }
+
+  async close(): Promise<void> {
+    this.drain();
+    for (const child of this.#children) {
+      if (child.state === "idle") dismiss(child);
+      else if (child.state !== "leaving") kill(child);
+    }
+    await Promise.all([...this.#children].map(({ exited }) => exited));
+  }
+
+  #spawn(): void {
+    if (this.#isDraining) return;
+    const assignment: Assignment = {
+      supervisor: process.pid,
+      queues: this.sources.map(({ queue }) => queue.name),
+      tellsMemory: this.config.maxMemory < Infinity,
+      testServer: globals[TEST_SERVER],
+    };
+    let started;
+    try {
+      started = fork(this.#script, process.argv.slice(2), {
+        env: { ...process.env, [ASSIGNMENT]: JSON.stringify(assignment) },
+        execArgv: inheritedOptions(process.execArgv),
+        stdio: ["ignore", "inherit", "inherit", "ipc"],
+        // In a group of its own it gets no Ctrl-C, and its job's programs can be killed with it.
+        detached: process.platform !== "win32",
+      });
+    } catch (error) {
+      return this.#failStart(String(error));
+    }
+    const ending = new Promise<string>((resolve) => {
+      started.on("error", (error) => resolve(`has failed with ${String(error)}`));
+      started.on("exit", (code, signal) => resolve(describeEnd(code, signal)));
+    });
+    const exited = ending.then((end) => this.#onExit(child, end));
+    const child: Child = { process: started, state: "loading", jobs: 0, exited };
+    this.#children.add(child);
+    started.on("message", (message) => this.#onMessage(child, message as FromChild));
+  }
+
+  #onMessage(child: Child, message: FromChild | undefined): void {
+    if (message?.waybill === "ready" && child.state === "loading") {
+      child.state = "idle";
+      this.#onReady?.();
+      this.listener.onChange();
+    } else if (message?.waybill === "failed") {
+      this.#failStart(message.error);
+      kill(child);
+    } else if (message?.waybill === "outcome") {
+      child.resolve?.(message.outcome);
+      child.resolve = undefined;
+      if (child.state !== "busy") return;
+      child.state = "idle";
+      const { maxJobs, maxMemory } = this.config;
+      if (child.jobs >= maxJobs || (message.memory ?? 0) > maxMemory) dismiss(child);
+    }
+  }
+
+  #onExit(child: Child, end: string): void {
+    const { state, stopped } = child;
+    kill(child);
+    this.#children.delete(child);
+    child.resolve?.(
+      stopped ? outcomeOfStop(stopped) : ["nack", { error: `the job's process ${end}` }],
+    );
+    if (state === "loading") {
+      this.#failStart(`it ${end} before ${this.#script} called work() with the same queues`);
+    } else if (state === "idle") {
+      if (!this.#isDraining) this.listener.log(`replaces an idle process, which ${end}`);
+      setTimeout(() => this.#spawn(), RESTART_MS).unref();
+    } else {
+      // Only now is the memory free, also that of a GPU, for the next process to load its model.
+      this.#spawn();
+    }
+    this.listener.onChange();
+  }
+
+  #failStart(problem: string): void {
+    if (this.#isDraining) return;
+    this.listener.onError(new WaybillError(`a child process cannot start: ${problem}`));
+  }
+}
+
+function send(child: Child, order: ToChild): void {
+  // If the child is gone, its exit ends the job.
+  child.process.send(order, () => undefined);
+}
+
+function dismiss(child: Child): void {
+  child.state = "leaving";
+  send(child, { waybill: "exit" });
+  const timer = setTimeout(() => kill(child), CLEANUP_MS);
+  void child.exited.then(() => clearTimeout(timer));
+}
+
+function kill(child: Child): void {
+  child.state = "leaving";
+  if (child.process.pid !== undefined) killGroup(child.process.pid);
+}
+
+function describeEnd(code: number | null, signal: string | null): string {
+  if (signal === null) return `exited with code ${code}`;
+  return `was killed by ${signal}${signal === "SIGKILL" ? ", as happens when memory runs out" : ""}`;
+}
+
+/** Keeps the options that load TypeScript or instrumentation. */
+function inheritedOptions(options: string[]): string[] {
+  return options.filter((option, index) => {
+    const previous = options[index - 1] ?? "";
+    const isValue = SCRIPT_OPTIONS.test(previous) && !previous.includes("=");
+    return !isValue && !SCRIPT_OPTIONS.test(option);
+  });
+}

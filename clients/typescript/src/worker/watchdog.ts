@@ -1,0 +1,92 @@
+// In the keeper's thread: notices a job that blocks the event loop past its time.
+//
+// Such a job never hears its stop, while this thread would go on proving that the worker lives.
+// Nothing can end the function alone: V8 would drop the pending continuations of all other code
+// with it. So the process has to end.
+import { pause } from "../time.js";
+import type { SessionEvent, ThreadData } from "./keeper-messages.js";
+import { CLEANUP_MS } from "./limits.js";
+import { markOf, type Slots } from "./slots.js";
+
+const LOOK_MS = 1000;
+const PROBE_MS = 1000;
+
+interface StoppedJob {
+  id: string;
+  /** From this time on, the job has no right to its slot. */
+  overdueAt: number;
+}
+
+export class Watchdog {
+  /** The slots of each worker that runs jobs in this process. */
+  readonly slots = new Map<number, Slots>();
+  readonly #stopped = new Map<number, StoppedJob>();
+  #isWatching = false;
+
+  constructor(
+    private readonly data: ThreadData,
+    private readonly ping: () => void,
+    private readonly onStuck: (id: string) => Promise<void>,
+  ) {}
+
+  noteStop(stop: SessionEvent & { event: "stop" }, jobTimeoutMs: number): void {
+    const mark = markOf(stop.delivery);
+    if (this.#stopped.has(mark)) return;
+    const overdueAt = performance.now() + (stop.reason === "timeout" ? 0 : jobTimeoutMs);
+    this.#stopped.set(mark, { id: stop.messageId, overdueAt });
+    if (!this.#isWatching) void this.#watch();
+  }
+
+  async #watch(): Promise<void> {
+    this.#isWatching = true;
+    // Looks are counted instead of time, since a frozen process has not been blocked by its job.
+    let silentLooks = 0;
+    let pongs = -1;
+    for (; this.#stopped.size > 0; await pause(LOOK_MS)) {
+      const running = new Set([...this.slots.values()].flatMap((slots) => slots.marks()));
+      const overdue = new Map<number, StoppedJob>();
+      for (const [mark, job] of this.#stopped) {
+        if (!running.has(mark)) this.#stopped.delete(mark);
+        else if (job.overdueAt <= performance.now()) overdue.set(mark, job);
+      }
+      if (pongs !== Atomics.load(this.data.pongs, 0)) {
+        pongs = Atomics.load(this.data.pongs, 0);
+        silentLooks = 0;
+        this.ping();
+      } else if (overdue.size > 0 && ++silentLooks * LOOK_MS >= CLEANUP_MS) {
+        silentLooks = 0;
+        const blocker = await this.#findBlocker(overdue, running.size);
+        if (blocker && pongs === Atomics.load(this.data.pongs, 0)) await this.onStuck(blocker.id);
+      }
+    }
+    this.#isWatching = false;
+  }
+
+  /** A job that blocks within its time may have caused another's timeout, and must go on. */
+  async #findBlocker(
+    overdue: Map<number, StoppedJob>,
+    running: number,
+  ): Promise<StoppedJob | undefined> {
+    const { probe } = this.data;
+    const delivery = probe && (await evaluate(`globalThis[Symbol.for("${probe}")]()`));
+    if (typeof delivery === "string") return overdue.get(markOf(delivery));
+    return overdue.size === running ? [...overdue.values()][0] : undefined;
+  }
+}
+
+/**
+ * Interrupts the main thread for an expression, and returns its value. This opens no port.
+ * Returns `undefined` if that thread is in native code, or if Node has no inspector.
+ */
+export async function evaluate(expression: string): Promise<unknown> {
+  try {
+    const session = new (process.getBuiltinModule("node:inspector").Session)();
+    session.connectToMainThread();
+    const value = new Promise((resolve) =>
+      session.post("Runtime.evaluate", { expression }, (_, reply) => resolve(reply?.result.value)),
+    );
+    return await Promise.race([value, pause(PROBE_MS)]).finally(() => session.disconnect());
+  } catch {
+    return undefined;
+  }
+}
