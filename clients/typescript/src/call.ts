@@ -1,12 +1,21 @@
+import type { Hook, Send } from "./hooks.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
 declare const RESULT: unique symbol;
 
+/** @internal What a function needs of its queue. */
+export interface Owner {
+  readonly name: string;
+  readonly remote: RemoteQueue;
+  readonly sendHooks: readonly Hook<Send>[];
+  warnOnce(text: string): void;
+}
+
 /** @internal What a call needs of its function. */
 export interface Callee {
   readonly name: string;
-  readonly queue: { readonly name: string; readonly remote: RemoteQueue };
+  readonly queue: Owner;
   /** Runs the handler here with the body of a message and a `Job`. Returns the result as JSON. */
   execute(body: string | undefined, job: object): Promise<string | undefined>;
 }

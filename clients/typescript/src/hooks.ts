@@ -1,4 +1,14 @@
 // The application's code that surrounds each job and each send.
+import { fromProperties, type Metadata, toProperties } from "./metadata.js";
+import type * as wire from "./wire.js";
+
+/** What a hook knows about a send. */
+export interface Send {
+  /** The name of the job's function. */
+  readonly function: string;
+  /** A hook may change its entries before it calls `next`. */
+  readonly metadata: Metadata;
+}
 
 /** Surrounds some work. It calls `next`, which does that work. */
 export type Hook<Subject> = (subject: Subject, next: () => Promise<unknown>) => unknown;
@@ -37,6 +47,17 @@ export async function surround<Subject, Result>(
   }
   if (!outcome) throw new TypeError("a hook has returned too early; let it await next()");
   return outcome;
+}
+
+/** Stores a message inside the hooks. `store` gets the properties for its final metadata. */
+export function surroundSend<Result>(
+  hooks: readonly Hook<Send>[],
+  message: wire.Message,
+  store: (properties: wire.Properties | undefined) => Promise<Result>,
+): Promise<Result> {
+  if (hooks.length === 0) return store(message.properties);
+  const send = { function: message.tag, metadata: fromProperties(message.properties) };
+  return surround(hooks, send, () => store(toProperties(send.metadata)));
 }
 
 /** Work that is done once in a process, before its first job. */

@@ -11,7 +11,8 @@ export {
   Unavailable,
   WaybillError,
 } from "./errors.js";
-export type { JobFunction, Send } from "./job-function.js";
+export type { Send } from "./hooks.js";
+export type { JobFunction } from "./job-function.js";
 export { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { SendOptions } from "./message.js";

@@ -1,13 +1,11 @@
-import type { Call } from "./call.js";
+import type { Call, Owner } from "./call.js";
 import { withDepth } from "./depth.js";
 import { Fail, Rejected, Unavailable } from "./errors.js";
-import { type Hook, surround } from "./hooks.js";
+import { surroundSend } from "./hooks.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
-import { fromProperties, type Metadata, toProperties } from "./metadata.js";
 import { Run } from "./run.js";
-import type { RemoteQueue } from "./remote-queue.js";
 import { ArgumentCheck, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -22,22 +20,6 @@ export type Implementation = [AnyHandler] | [Schema, AnyHandler];
 
 /** Arguments must arrive with the type with which they were sent. */
 type Sendable<Args> = Args & Json<Args>;
-
-/** What a hook knows about a send. */
-export interface Send {
-  /** The name of the job's function. */
-  readonly function: string;
-  /** A hook may change its entries before it calls `next`. */
-  readonly metadata: Metadata;
-}
-
-/** @internal What a function needs of its queue. */
-export interface Owner {
-  readonly name: string;
-  readonly remote: RemoteQueue;
-  readonly sendHooks: readonly Hook<Send>[];
-  warnOnce(text: string): void;
-}
 
 /** A kind of job in a queue, with the types of its arguments and its result. */
 export class JobFunction<Args, Result> {
@@ -59,19 +41,19 @@ export class JobFunction<Args, Result> {
   async send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
     const message = newMessage(this.name, args, options, this.#onArgumentChange);
     const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
-    const { sendHooks } = this.queue;
-    if (sendHooks.length === 0) return await this.#store(message, isKeyed);
-    const send = { function: this.name, metadata: fromProperties(message.properties) };
-    return surround(sendHooks, send, () => {
-      message.properties = toProperties(send.metadata);
-      return this.#store(message, isKeyed);
-    });
+    return await surroundSend(this.queue.sendHooks, message, (properties) =>
+      this.#store(message, properties, isKeyed),
+    );
   }
 
-  async #store(message: wire.Message, isKeyed: boolean): Promise<Run<Json<Result>>> {
+  async #store(
+    message: wire.Message,
+    properties: wire.Properties | undefined,
+    isKeyed: boolean,
+  ): Promise<Run<Json<Result>>> {
     const { remote } = this.queue;
     const origin = withDepth(currentTrace());
-    message.properties = message.properties ? { ...message.properties, ...origin } : origin;
+    message.properties = properties ? { ...properties, ...origin } : origin;
     const { messageId, repeat } = await remote.sends.add(message).catch((cause: unknown) => {
       if (!(cause instanceof Unavailable && message.once)) throw cause;
       // The last try cannot speak for the earlier ones.

@@ -4,9 +4,11 @@ import type { Call } from "./call.js";
 import type { Checkpoint, Join } from "./checkpoint.js";
 import { withDepth } from "./depth.js";
 import { Fail, Snooze, Unavailable } from "./errors.js";
+import { type Hook, type Send, surroundSend } from "./hooks.js";
 import { childId, digest } from "./message.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { resultOf } from "./result.js";
+import { Run } from "./run.js";
 import { type ChildEnds, SavedEnds } from "./saved-ends.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -93,6 +95,7 @@ function isLost(end: wire.Job | undefined): boolean {
 /** One look of a parent at the children of a join. */
 class Children {
   readonly #queue: RemoteQueue;
+  readonly #hooks: readonly Hook<Send>[];
   readonly #state: Join;
   readonly #messages: wire.Message[];
   readonly #ids: string[];
@@ -107,6 +110,7 @@ class Children {
   ) {
     const id = parent.message.messageId;
     this.#queue = calls[0]?.target.queue.remote ?? parent.queue;
+    this.#hooks = calls[0]?.target.queue.sendHooks ?? [];
     this.#state = recordJoin(parent, name, this.#queue.name, calls);
     this.#messages = calls.map((it, n) => ({ ...it.message, messageId: childId(id, name, n) }));
     this.#ids = this.#messages.map((it) => it.messageId);
@@ -165,9 +169,14 @@ class Children {
       once,
       tenant: message.tenant ?? parent.properties.tenant,
       priority: message.priority ?? (settings.ordered ? undefined : parent.priority),
-      properties: { ...message.properties, ...properties },
     }));
-    await Promise.all(children.map((child) => this.#queue.sends.add(child, 0)));
+    const sends = children.map((child) =>
+      surroundSend(this.#hooks, child, async (own) => {
+        await this.#queue.sends.add({ ...child, properties: { ...own, ...properties } }, 0);
+        return new Run(this.#queue, child.messageId);
+      }),
+    );
+    await Promise.all(sends);
   }
 
   /** Reads on from the first unfinished child, up to a batch that has another. */

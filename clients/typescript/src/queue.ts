@@ -3,8 +3,8 @@ import type { Call } from "./call.js";
 import { Client } from "./client.js";
 import type { Definitions, ServedQueue } from "./delivery.js";
 import { drain, type DrainOptions } from "./drain.js";
-import { checkHook, type Hook, Starts } from "./hooks.js";
-import { type Handler, type Implementation, JobFunction, type Send } from "./job-function.js";
+import { checkHook, type Hook, type Send, Starts } from "./hooks.js";
+import { type Handler, type Implementation, JobFunction } from "./job-function.js";
 import type { Job } from "./job.js";
 import {
   countJobs,
@@ -138,7 +138,7 @@ export class Queue {
     this.#definitions.jobHooks.push(checkHook(hook));
   }
 
-  /** Surrounds each `send`. `next` stores the job, with the metadata as it is then. */
+  /** Surrounds each send, also of a join's children. `next` stores the job, with the metadata as it is then. */
   aroundSend(hook: Hook<Send>): void {
     this.#sendHooks.push(checkHook(hook));
   }

@@ -88,6 +88,16 @@ describe("hooks", { concurrency: 4 }, () => {
     assert.deepEqual(seen.slice(0, 3), Array(3).fill({ from: "call" }));
   });
 
+  it("surround the sends of a join's children too", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    queue.aroundSend((send, next) => (send.metadata.via = send.function) && next());
+    const read = queue.job("read", (_, job) => job.metadata);
+    const call = read.call(undefined, { metadata: { from: "call" } });
+    const run = await queue.job("parent", (_, job) => job.gather("all", [call])).send();
+    await queue.drain();
+    assert.deepEqual(await run.result(), [{ from: "call", via: "read" }]);
+  });
+
   it("start once, before the first job, and again after a failure", async (t) => {
     const scene = await Scene.open(t, server);
     const starts: string[] = [];
