@@ -130,6 +130,14 @@ def test_node(packages: Path, folder: Path, stack: ExitStack) -> None:
     worker = project.write("worker.mjs", job + "await words.work();")
     project.first_job("node", worker, project.write("sender.mjs", job + send))
 
+    application = project.write("app.mjs", job + "export { words };")
+    assert "--processes" in project.run(runner := project.programs / "waybill-queue", "--help")
+    server = project.start(launcher, *STANDALONE.split())
+    project.variables["WAYBILL_ENDPOINT"] = json.loads(server.stdout.readline())["endpoint"]
+    supervisor = project.start(runner, application, "--processes", 1, "--max-jobs", 1)
+    assert project.run("node", "sender.mjs") == "HELLO"
+    assert supervisor.wait(LIMIT_S) == 0
+
     for suffix, imports in NODE_IMPORTS.items():
         test = project.write(f"test.{suffix}", imports + NODE_JOB + NODE_TEST)
         assert project.run("node", test) == "1 HELLO"

@@ -92,6 +92,23 @@ it("joins 10,000 children while workers and brokers are killed", async (t) => {
   assert.deepEqual(await run.result(), range(10_000));
 });
 
+it("serves several queues on every broker, also while one is down", async (t) => {
+  const { scene, outages } = await cluster(t);
+  const queues = range(3).map((index) => scene.otherQueue(index));
+  const echoes = queues.map((queue) => queue.job("echo", ({ n }: { n: number }) => n));
+  const roundTrips = async () => {
+    for (const n of range(6)) {
+      for (const echo of echoes) assert.equal(await (await echo.send({ n })).result(), n);
+    }
+  };
+  scene.work({ concurrency: 2 }, queues);
+  await roundTrips();
+  await outages[1]?.(async () => {
+    await roundTrips();
+    await assert.rejects(scene.queue.redrive(), { name: "Unavailable", message: /broker/ });
+  });
+});
+
 it("finishes 1,000 waiting parents", async (t) => {
   const { scene } = await cluster(t);
   const whole = scene.queue.job<{ length: number }, number[]>("whole");

@@ -20,6 +20,9 @@ import { Scene } from "./scene.js";
 
 const server = await standalone();
 
+/** The guide's recipes import from these. */
+const RECIPE_PACKAGES = ["@electric-sql", "@sentry", "pino"];
+
 function install(files: Record<string, string>): string {
   const folder = newFolder();
   for (const name of ["dist", "package.json"]) {
@@ -27,7 +30,7 @@ function install(files: Record<string, string>): string {
       recursive: true,
     });
   }
-  for (const name of ["@types", "zod"]) {
+  for (const name of ["@types", "zod", ...RECIPE_PACKAGES]) {
     symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
   }
   writeFileSync(join(folder, "package.json"), '{"type": "module"}');
@@ -113,6 +116,22 @@ describe("the package", { concurrency: 2 }, () => {
       assert.equal(await node([name], variables, folder).succeeds(), "42\n");
     });
   }
+
+  it("starts child processes from a bundle", async (t) => {
+    const scene = await Scene.open(t, server);
+    const run = await scene.queue.job("parent").send();
+    const code = `import { Queue } from "waybill-queue";
+      const queue = new Queue("${scene.name}");
+      queue.job("parent", () => process.ppid);
+      void queue.work({ processes: 1, maxJobs: 1 });`;
+    const entryPoints = [join(install({ "worker.ts": code }), "worker.ts")];
+    const folder = newFolder();
+    const outfile = join(folder, "bundle.cjs");
+    await build({ entryPoints, outfile, bundle: true, minify: true, platform: "node" });
+    const worker = scene.start(folder, ["bundle.cjs"]);
+    await worker.succeeds();
+    assert.equal(await run.result(), worker.child.pid);
+  });
 
   it("exports the guide's names, and the same classes to import and require", async () => {
     const script = `import("waybill-queue").then((it) =>

@@ -16,6 +16,7 @@ export const SMALL_STORE = { mappedFileSizeCommitLog: 16 << 20, diskMaxUsedSpace
 
 // No test may reach the developer's own server.
 for (const name in process.env) if (name.startsWith("WAYBILL_")) delete process.env[name];
+delete process.env.SENTRY_DSN;
 process.env.WAYBILL_SERVER_BINARY = WAYBILL;
 process.env.WAYBILL_CONTEXT = "-";
 

@@ -1,5 +1,5 @@
 // What must and must not compile. `npm run typecheck` checks this file, and nothing runs it.
-import { type Job, Queue } from "waybill-queue";
+import { type Job, Queue, type Send, work } from "waybill-queue";
 import { z } from "zod";
 
 interface Video {
@@ -48,3 +48,20 @@ queue.job("parent", async (_, job: Job<number>) => {
   // @ts-expect-error The checkpoint is a number.
   await job.save("1");
 });
+
+queue.aroundSend((send: Send, next) => {
+  send.metadata.user = process.env.USER;
+  return next();
+});
+queue.aroundJob((job, next) => {
+  // @ts-expect-error Only a send's metadata can change.
+  job.metadata.user = "ada";
+  return next();
+});
+await work([queue], { processes: 2, module: import.meta.url });
+(await queue.counts()).failed satisfies number;
+queue.jobs({ state: "failed", function: encode });
+// @ts-expect-error A list needs a state.
+queue.jobs({ function: encode });
+// @ts-expect-error Metadata has only strings.
+await encode.send(video, { metadata: { user: 1 } });
