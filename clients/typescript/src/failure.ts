@@ -55,7 +55,8 @@ function errorLines(error: unknown, depth: number): string[] {
   if (!isError(error)) return [inspect(error)];
   const lines = [headline(error)];
   const { code } = error as { code?: unknown };
-  if (typeof code === "number" || (typeof code === "string" && !error.message.includes(code))) {
+  const messages = error.message + (rootOf(error, depth) as Error).message;
+  if (typeof code === "number" || (typeof code === "string" && !messages.includes(code))) {
     lines.push(`Code: ${code}`);
   }
   return lines.concat(String(error.stack).match(/^ +at .*/gm) ?? [], causeLines(error, depth));

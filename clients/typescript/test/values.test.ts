@@ -125,7 +125,7 @@ describe("an error", { concurrency: 4 }, () => {
       assert.match((await failureOf(run)).error ?? "", text);
     }
     const list = await scene.command("job", "list", "--queue", scene.name, "--state", "failed");
-    assert.equal(list.match(/^.*ECONNREFUSED/gm)?.length, 2, list);
+    assert.equal(list.match(/ECONNREFUSED/g)?.length, 2, list);
   });
 
   it("keeps its meaning in an AggregateError, unless an ordinary error is beside it", async (t) => {
