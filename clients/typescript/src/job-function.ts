@@ -38,12 +38,17 @@ export class JobFunction<Args, Result> {
   }
 
   /** Stores a job durably. Sends that are made at the same time share a request. */
-  async send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
-    const message = newMessage(this.name, args, options, this.#onArgumentChange);
-    const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
-    return await surroundSend(this.queue.sendHooks, message, (properties) =>
-      this.#store(message, properties, isKeyed),
-    );
+  send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
+    // With `async`, each send would pay for a second promise.
+    try {
+      const message = newMessage(this.name, args, options, this.#onArgumentChange);
+      const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
+      return surroundSend(this.queue.sendHooks, message, (properties) =>
+        this.#store(message, properties, isKeyed),
+      );
+    } catch (error) {
+      return Promise.reject(error as Error);
+    }
   }
 
   async #store(

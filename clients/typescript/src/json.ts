@@ -27,8 +27,6 @@ export type Json<T> = 0 extends 1 & T
 const OPAQUE = [Map, Set, Promise, ArrayBuffer, DataView, Error, RegExp];
 /** `JSON.stringify` stores these as the plain values that they are or wrap. */
 const PLAIN_KINDS = ["Object", "Array", "String", "Number", "Boolean"];
-/** Any integer with fewer digits is exact as a number. */
-const LONG_DIGITS = /\d{16}/;
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /** Gets a phrase such as "due is a Date, which arrives as text". */
@@ -94,15 +92,14 @@ export function decode(text: string | undefined): unknown {
   if (!text) return undefined;
   try {
     const value: unknown = JSON.parse(text);
-    return LONG_DIGITS.test(text) ? withExactIntegers(text, value) : value;
+    return hasUnsafeNumber(value) ? withExactIntegers(text) : value;
   } catch {
     return text;
   }
 }
 
 /** Node 20 does not show a reviver the digits of a number, so they pass it as a marked string. */
-function withExactIntegers(text: string, rounded: unknown): unknown {
-  if (!hasUnsafeNumber(rounded)) return rounded;
+function withExactIntegers(text: string): unknown {
   const mark = randomUUID();
   const marked = text.replace(STRING_OR_NUMBER, (token) =>
     isRounded(token) ? `"${mark}${token}"` : token,
@@ -114,7 +111,8 @@ function withExactIntegers(text: string, rounded: unknown): unknown {
 
 function hasUnsafeNumber(value: unknown): boolean {
   if (typeof value === "number") return Math.abs(value) > Number.MAX_SAFE_INTEGER;
-  return typeof value === "object" && value !== null && Object.values(value).some(hasUnsafeNumber);
+  if (typeof value !== "object" || value === null) return false;
+  return (Array.isArray(value) ? value : Object.values(value)).some(hasUnsafeNumber);
 }
 
 /** JavaScript itself writes 2 ** 60 as 1152921504606847000, which stays a number. */

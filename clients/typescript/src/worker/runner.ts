@@ -12,6 +12,8 @@ export interface Attempt {
   stop(reason: Stopped["reason"]): void;
   /** Ends the function by force. Only a job in a child process has this. */
   kill?(): void;
+  /** Frees the job's slot, once its outcome is on its way. */
+  release?(): void;
 }
 
 export interface Runner {
@@ -46,15 +48,10 @@ export class LocalRunner implements Runner {
 
   accept(source: Source, message: wire.Received): Attempt {
     const delivery = new Delivery(source, message, source.queue.isLastAttempt(message));
+    const slot = this.#slots.occupy(message.delivery ?? "");
     return {
-      run: async () => {
-        const slot = this.#slots.occupy(message.delivery ?? "");
-        try {
-          return await delivery.run();
-        } finally {
-          this.#slots.free(slot);
-        }
-      },
+      run: () => delivery.run(),
+      release: () => this.#slots.free(slot),
       stop: (reason) => delivery.stop(reason),
     };
   }

@@ -294,6 +294,7 @@ export class Worker {
     } catch (error) {
       this.#fail(error);
     }
+    attempt?.release?.();
     this.#running.delete(job);
     if (job.timer) {
       clearTimeout(job.timer);
