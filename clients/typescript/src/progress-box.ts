@@ -1,4 +1,4 @@
-// A job's latest progress, in memory that the keeper's thread can read while the job blocks its own.
+// A job's latest progress, in memory that the keeper can read while the job blocks its thread.
 import type * as wire from "./wire.js";
 
 /** Odd while a report is being written. */

@@ -138,7 +138,7 @@ export class Queue {
     this.#definitions.jobHooks.push(checkHook(hook));
   }
 
-  /** Surrounds each send, also of a join's children. `next` stores the job, with the metadata as it is then. */
+  /** Surrounds each send, also of a join's child. `next` stores the job with its metadata. */
   aroundSend(hook: Hook<Send>): void {
     this.#sendHooks.push(checkHook(hook));
   }
@@ -153,7 +153,7 @@ export class Queue {
     return listJobs(this.remote, options);
   }
 
-  /** Lets the selected failed and expired jobs, by default all, begin again. Returns their number. */
+  /** Lets the selected failed and expired jobs, by default all, begin again, and counts them. */
   async redrive(selection: Selection = {}): Promise<number> {
     return redriveJobs(this.remote, selection);
   }

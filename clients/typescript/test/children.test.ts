@@ -92,7 +92,11 @@ describe("child processes", { concurrency: 4 }, () => {
     const code = `
       import { existsSync } from "node:fs";
       import { setTimeout as sleep } from "node:timers/promises";
-      queue.job("crash", ({ signal }) => signal ? process.kill(process.pid, signal) && ${BLOCK} : process.exit(3));
+      queue.job("crash", ({ signal }) => {
+        if (!signal) process.exit(3);
+        process.kill(process.pid, signal);
+        ${BLOCK};
+      });
       queue.job("sound", async (_, job) => {
         console.log("begun");
         while (!existsSync("go")) await sleep(50);
@@ -136,7 +140,7 @@ describe("child processes", { concurrency: 4 }, () => {
     });
   }
 
-  it("run hooks, checkpoints and joins, and finish a job that gets the worker's signal", async (t) => {
+  it("run hooks, checkpoints and joins, and finish a job through a SIGTERM", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0 });
     const code = `
       const seen = [];

@@ -34,7 +34,7 @@ describe("a job that hangs", { concurrency: true }, () => {
     assert.doesNotMatch(scene.warnings.join(), /stuck/);
   });
 
-  it("ends the process whose event loop it blocks, and its neighbour loses no attempt", async (t) => {
+  it("ends the process whose event loop it blocks, and spares its neighbour", async (t) => {
     const scene = await Scene.open(t, server, { jobTimeoutMs: 2000, retries: 0 });
     // The first call fixes the settings.
     await scene.queue.drain();
@@ -87,7 +87,7 @@ describe("a job that hangs", { concurrency: true }, () => {
     await reaches(long, "succeeded");
   });
 
-  it("still reports its newest progress while it blocks the event loop, and only once", async (t) => {
+  it("reports its newest progress once, although it blocks the event loop", async (t) => {
     const scene = await Scene.open(t, server);
     const run = await scene.queue.job("block").send();
     scene.spawn(

@@ -1,4 +1,4 @@
-// A worker's child process. It runs one job at a time, and leaves receives and outcomes to the worker.
+// A worker's child process. It runs one job at a time, and the worker receives and reports.
 import { Delivery, type ServedQueue, type Source } from "../delivery.js";
 import { describeError } from "../failure.js";
 import { newReports, type Outcome } from "../reports.js";

@@ -66,7 +66,7 @@ export class Supervisor implements Runner {
     if (!child) return undefined;
     child.state = "busy";
     child.stopped = undefined;
-    // The worker may still stop an attempt whose outcome is on its way, when the child has the next.
+    // The worker may stop an attempt whose outcome is on its way while the child has the next.
     const number = ++child.jobs;
     const isRunning = () => child.jobs === number && child.state === "busy";
     return {
@@ -161,7 +161,7 @@ export class Supervisor implements Runner {
       if (!this.#isDraining) this.listener.log(`replaces an idle process, which ${end}`);
       setTimeout(() => this.#spawn(), RESTART_MS).unref();
     } else {
-      // Only now is the memory free, also that of a GPU, for the next process to load its model.
+      // Only now is the memory free for the next model, also that of a GPU.
       this.#spawn();
     }
     this.listener.onChange();
@@ -192,7 +192,8 @@ function kill(child: Child): void {
 
 function describeEnd(code: number | null, signal: string | null): string {
   if (signal === null) return `exited with code ${code}`;
-  return `was killed by ${signal}${signal === "SIGKILL" ? ", as happens when memory runs out" : ""}`;
+  const hint = signal === "SIGKILL" ? ", as happens when memory runs out" : "";
+  return `was killed by ${signal}${hint}`;
 }
 
 /** Keeps the options that load TypeScript or instrumentation. */

@@ -66,7 +66,7 @@ export class Turns {
     return (lane.isOpen = true);
   }
 
-  /** Reserves some of the `slots` that have no job, or returns `undefined` if it is nobody's turn. */
+  /** Reserves some of the `slots` that have no job. Returns `undefined` if no queue is due. */
   begin(slots: number, now: number): Turn | undefined {
     const free = slots - this.#reserved;
     if (free <= 0) return undefined;
