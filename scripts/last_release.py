@@ -8,7 +8,11 @@ from pathlib import Path
 
 from first_release import ROOT, extract, replace_in
 
-CORRECTIONS = ROOT / "scripts" / "last_release.tsv"
+EXCEPTIONS = ROOT / "scripts" / "last_release.tsv"
+# The kinds of row in that file. A wrong result must differ today. A check that the release's own
+# program fails by chance may have either result.
+WRONG = "wrong"
+CHANCE = "chance"
 # The place where a release's tests run a command to its end. The variable is read at run time, so
 # the runs with and without a terminal share one build.
 RUN = "program().args(arguments).stdin(Stdio::null())"
@@ -22,6 +26,32 @@ OPERATOR_TESTS = Path("operator/tests/operator")
 OPERATOR_MAIN = "#![allow(warnings)]\nmod cluster;\nmod fake_api;\nmod released;\nmod rig;\n"
 # A release is compiled once.
 CARGO_VARIABLES = {"CARGO_INCREMENTAL": "0", "CARGO_TARGET_DIR": "target"}
+PROGRAMS = ("waybill", "waybill-broker", "waybill-sidecar", "waybill-operator")
+
+
+@dataclass(frozen=True)
+class Row:
+    """A check that is excused for one release."""
+
+    version: str
+    suite: str
+    check: str
+    kind: str
+    reason: str
+
+
+def read_rows(text: str) -> list[Row]:
+    """Returns the rows below the heading. Raises ValueError for one that excuses nothing."""
+    rows = []
+    for line in text.splitlines()[1:]:
+        fields = line.split("\t")
+        if len(fields) != 5 or not all(fields):
+            raise ValueError(f"give a release, a suite, a check, a kind and a reason: {line}")
+        row = Row(*fields)
+        if row.version not in RELEASES or row.kind not in (WRONG, CHANCE):
+            raise ValueError(f"name a known release, and the kind {WRONG} or {CHANCE}: {line}")
+        rows.append(row)
+    return rows
 
 
 @dataclass(frozen=True)
@@ -43,25 +73,48 @@ class Release:
 
     def prepare(self) -> None:
         """Writes its sources, with tests that start today's `waybill` instead of their own."""
-        tests = extract(self.commit) / "waybill" / "tests"
+        extract(self.commit)
+        self._adapt_command_tests()
+        self._adapt_operator_tests()
+        self._adapt_client_suites()
+
+    def _adapt_command_tests(self) -> None:
+        tests = self.tree / "waybill" / "tests" / "waybill"
         for path in tests.rglob("*.rs"):
             replace_in(path, "CARGO_BIN_EXE_waybill", "WAYBILL_UNDER_TEST")
-        support = tests / "waybill" / "support" / "process.rs"
+        support = tests / "support" / "process.rs"
         if RUN not in support.read_text():
             raise ValueError(f"{support} runs commands in another way: adapt RUN in {__file__}")
         replace_in(support, RUN, REDIRECTED_RUN)
+
+    def _adapt_operator_tests(self) -> None:
+        tests = self.tree / OPERATOR_TESTS
+        main = tests / "main.rs"
+        replace_in(main, main.read_text(), OPERATOR_MAIN)
+        released = Path(shutil.copy2(ROOT / OPERATOR_TESTS / "released.rs", tests))
+        if self not in since("0.4.0"):
+            for line in released.read_text().splitlines(keepends=True):
+                if "reconcile_job_queue" in line:
+                    replace_in(released, line, "")
+
+    def _adapt_client_suites(self) -> None:
+        if self in since("0.4.0"):
+            return
         # In 0.2.0, --clients also brings the raw questions to a server that creates their topics.
         replace_in(self.tree / "scripts" / "conformance", "options + chosen", "chosen + options")
         # On a busy machine, the broker gives up on these transactions before the check ends.
+        failures = self.tree / "tests" / "conformance" / "failures"
         are_open = 'half_messages(house, "deaf") > 0'
-        orphans = self.tree / "tests/conformance/failures/situations/orphans.py"
+        orphans = failures / "situations" / "orphans.py"
         replace_in(orphans, are_open, f"{are_open} or given_up(house) == others")
         # A raw question polls up to its deadline, and such a machine can pause for over 100 ms.
         reserve = 'patient(folder, {"longPollingReserveTimeInMillis": 1000}), "--namesrv'
         replace_in(self.tree / "scripts/servers.py", 'patient(folder), "--namesrv', reserve)
-        main = self.tree / OPERATOR_TESTS / "main.rs"
-        replace_in(main, main.read_text(), OPERATOR_MAIN)
-        shutil.copy2(ROOT / OPERATOR_TESTS / "released.rs", main.parent)
+        # A server that restarts must find its port free, although another suite runs beside it.
+        shutil.copy(ROOT / "tests" / "harness" / "ports.py", failures / "reserved_ports.py")
+        house = failures / "house.py"
+        replace_in(house, "import random\n", "import random\nimport reserved_ports\n")
+        replace_in(house, "random.randrange(11000, 20000)", "reserved_ports.port()")
 
     def cargo(self, *arguments: str, **variables: str) -> None:
         """Runs cargo on its whole workspace, so that the dependencies have the usual features."""
@@ -71,17 +124,29 @@ class Release:
 
     def build_if_missing(self) -> None:
         """Builds its programs, once."""
-        names = ("waybill", "waybill-broker", "waybill-sidecar", "waybill-operator")
-        if not all((self.programs / name).exists() for name in names):
+        if not all((self.programs / name).exists() for name in PROGRAMS):
             self.prepare()
             # With a test among the targets, the later tests need no second build of the libraries.
-            self.cargo("build", *(f"--bin={name}" for name in names), "--test=operator")
+            self.cargo("build", *(f"--bin={name}" for name in PROGRAMS), "--test=operator")
 
     def corrected(self, suite: str) -> set[str]:
         """Returns the checks of a suite in which this release had a wrong result."""
-        rows = [line.split("\t") for line in CORRECTIONS.read_text().splitlines()[1:]]
-        return {check for *of, check, wrong in rows if of == [self.version, suite] and wrong}
+        return self._excused(suite, WRONG)
+
+    def by_chance(self, suite: str) -> set[str]:
+        """Returns the checks of a suite that this release's own program fails by chance."""
+        return self._excused(suite, CHANCE)
+
+    def _excused(self, suite: str, kind: str) -> set[str]:
+        rows = [row for row in read_rows(EXCEPTIONS.read_text()) if row.version == self.version]
+        return {row.check for row in rows if row.suite == suite and row.kind == kind}
 
 
-RELEASES = {it.version: it for it in (Release("0.2.0", "36bdc298"), Release("0.3.0", "cc706099"))}
+COMMITS = {"0.2.0": "36bdc298", "0.3.0": "cc706099", "0.4.0": "98792f55"}
+RELEASES = {version: Release(version, commit) for version, commit in COMMITS.items()}
 *_, LAST = RELEASES.values()
+
+
+def since(version: str) -> list[Release]:
+    """Returns a release and the later ones."""
+    return list(RELEASES.values())[list(RELEASES).index(version) :]

@@ -1,9 +1,8 @@
-"""Builds each release from the Git history, verifies its records, and runs its own suites."""
+"""Builds each release from the Git history, and verifies its records."""
 
 import json
 import shutil
 
-import own_suites
 import pytest
 import yaml
 from last_release import RELEASES
@@ -18,7 +17,7 @@ from transcripts import (
     write_lines,
 )
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600), pytest.mark.xdist_group("releases")]
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -57,14 +56,3 @@ def test_the_recorded_conditions_are_those_of_its_operator(release, folder, pyte
         if pytestconfig.getoption("record"):
             shutil.copy(folder / name, RECORDED / release.version)
         assert (folder / name).read_text() == (RECORDED / release.version / name).read_text()
-
-
-@pytest.mark.parametrize("name", own_suites.SUITES)
-def test_its_own_suite_passes_today(release, name, folder):
-    suite = own_suites.SUITES[name]
-    done = own_suites.run(release, suite, folder)
-    results = own_suites.read_results(suite, done.stdout.splitlines())
-    corrected = release.corrected("commands" if name == "terminal" else name)
-    problems = own_suites.judge(results, corrected, done.returncode, suite.by_chance)
-    print(done.stdout if problems else f"{len(results)} checks")
-    assert not problems, "\n".join(problems)

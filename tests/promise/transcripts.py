@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from harness import needs
-from last_release import RELEASES, Release
+from last_release import Release, since
 
 HERE = Path(__file__).resolve().parent
 SCRIPTS = sorted((HERE / "scripts").glob("*.sh"))
@@ -17,7 +17,7 @@ LIMIT_S = 300
 # Keys whose values differ from run to run, or are sentences for people. Only their types count.
 VARYING_KEYS = set(
     "receiptHandle recallHandle position offsetMessageId holder bytes copiedBytes diskPercent "
-    "attention message sentence remedy".split()
+    "attention message sentence remedy alarm worker delivery cursor".split()
 )
 VARYING_TEXT = re.compile(r"\b01[0-9A-F]{32}\b|\d{4}-\d\d-\d\dT[\d:.]+Z")
 ERROR_KIND = re.compile(r'^\{"error":\{"kind":"(\w+)"', re.M)
@@ -26,8 +26,7 @@ TIMES_MS = range(10**12, 10**13)
 
 def releases_of(script: Path) -> list[Release]:
     """Returns the release that the script's first line names, and the later ones."""
-    first = re.match(r"# since ([\d.]+)", script.read_text())[1]
-    return list(RELEASES.values())[list(RELEASES).index(first) :]
+    return since(re.match(r"# since ([\d.]+)", script.read_text())[1])
 
 
 def record_of(release: Release, script: Path) -> Path:

@@ -1,7 +1,8 @@
 //! The manifests of each release get the conditions that its own operator gave them.
 //!
 //! The stage `last-release` also compiles this file in each release's tree, to record and verify
-//! those conditions. So it uses only the parts of the rigs that all releases have.
+//! those conditions. So it uses only the parts of the rigs that all releases have. For a release
+//! without JobQueues, that stage leaves out the two lines that name their reconciler.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use futures::FutureExt;
 use kube::runtime::reflector;
 use serde_json::{Value, json};
 use waybill_operator::admin::EffectiveConfig;
+use waybill_operator::reconcile::reconcile_job_queue;
 use waybill_operator::reconcile::{
     KindContext, ProxyContext, reconcile_broker, reconcile_proxy, reconcile_proxy_users,
     reconcile_user,
@@ -49,11 +51,11 @@ fn run_proxy(rig: &Rig, proxy: &str) -> Arc<ProxyContext> {
 
 async fn reconcile(rig: &Rig, plural: &str, name: &str) {
     let api = &rig.api;
+    let context = Arc::new(rig.context());
     let done = match plural {
         "brokers" if name == "main" => Ok(rig.settle().await),
-        "brokers" => {
-            reconcile_broker(Arc::new(api.typed(plural, name)), Arc::new(rig.context())).await
-        }
+        "brokers" => reconcile_broker(Arc::new(api.typed(plural, name)), context).await,
+        "jobqueues" => reconcile_job_queue(Arc::new(api.typed(plural, name)), context).await,
         "proxies" => {
             let (proxy, context) = (Arc::new(api.typed(plural, name)), run_proxy(rig, name));
             reconcile_proxy_users(Arc::clone(&proxy), context.clone()).await.expect("its users");
@@ -79,7 +81,7 @@ async fn conditions(release: &Path) -> BTreeMap<String, String> {
     }
     let mut found = BTreeMap::new();
     for _round in 0..ROUNDS {
-        for plural in ["brokers", "proxies", "users", TOPICS, GROUPS] {
+        for plural in ["brokers", "proxies", "users", "jobqueues", TOPICS, GROUPS] {
             for object in rig.api.all(plural) {
                 reconcile(&rig, plural, name(&object)).await;
                 let object = rig.api.get(plural, name(&object)).expect("the object exists");
@@ -111,7 +113,8 @@ async fn released_manifests_keep_their_conditions() {
         let recorded: BTreeMap<String, String> = serde_json::from_str(&text).expect("JSON");
         let found = conditions(&release).await;
         for (resource, then) in &recorded {
-            let is_corrected = corrected.contains(&format!("{version}\tmanifests\t{resource}\t"));
+            let row = format!("{version}\tmanifests\t{resource}\twrong\t");
+            let is_corrected = corrected.contains(&row);
             let now = &found[resource];
             assert_eq!(now != then, is_corrected, "{resource} was {then} in {version}, is {now}");
         }
