@@ -44,3 +44,26 @@ options() {
 }
 
 option_names() { grep -oP '^  (-\w,|   ) \K--[-\w]+' | as_keys; }
+
+# Starts the server of a load. Many run at once, so their stores are small and wait for no disk.
+serve_load() {
+    printf 'mappedFileSizeCommitLog: 16777216\ndiskMaxUsedSpaceRatio: 100\n' >broker.yaml
+    serve 7001 waybill standalone --no-console --flush async --broker-config broker.yaml "$@"
+}
+
+has_lines() { [ -e "$1" ] && (($(wc -l <"$1") >= $2)); }
+
+# timed CONDITION: writes the seconds until it holds to the file `finished`, or else `unfinished`.
+# A release that has taken longer than today's programs need not run to its end.
+timed() {
+    local began=$SECONDS limit=$LIMIT_S
+    until eval "$1"; do
+        [ ! -s "$TODAYS_TIME" ] || read -r limit <"$TODAYS_TIME"
+        if ((SECONDS - began > limit + 2)); then
+            echo $((SECONDS - began)) >unfinished
+            return
+        fi
+        sleep 0.5
+    done
+    echo $((SECONDS - began)) >finished
+}
