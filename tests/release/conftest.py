@@ -1,8 +1,7 @@
 """The servers of the checks across releases."""
 
 import pytest
-from environment import locked
-from rig import OLDER, Site
+from rig import OLDER, Site, programs_of
 
 
 @pytest.fixture
@@ -12,5 +11,4 @@ def site(stack, folder):
 
 @pytest.fixture(scope="session")
 def older_programs():
-    with locked("last-release"):
-        OLDER.build_if_missing()
+    programs_of(OLDER.version)

@@ -1,4 +1,4 @@
-"""Runs programs of 0.2.0 and of today on loopback, with one folder for their data."""
+"""Runs programs of releases and of today on loopback, with one folder for their data."""
 
 import contextlib
 import json
@@ -6,12 +6,26 @@ import subprocess
 from pathlib import Path
 
 import last_release
+from environment import locked
 from harness import command, ports, servers
 
 NEW = command.WAYBILL.parent
 # The newest release that lacks features and a stored format of today.
 OLDER = last_release.RELEASES["0.2.0"]
 OLD = OLDER.programs
+
+
+def programs_of(version: str) -> Path:
+    """Returns the folder with a release's programs, which are built once."""
+    release = last_release.RELEASES[version]
+    with locked("last-release"):
+        release.build_if_missing()
+    return release.programs
+
+
+def versions_since(version: str) -> list[str]:
+    """Returns this version and the later ones."""
+    return [release.version for release in last_release.since(version)]
 
 
 class Site:

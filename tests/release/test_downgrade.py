@@ -3,14 +3,12 @@
 import json
 from pathlib import Path
 
-import last_release
 import minio
 import postgres
 import pytest
-from environment import locked
 from harness.servers import Node
 from harness.waiting import until
-from rig import NEW, OLD, Site
+from rig import NEW, OLD, Site, programs_of, versions_since
 from servers import ServerError
 
 # The first check may have to build the older release.
@@ -218,10 +216,8 @@ def test_ends_without_results(site: Site) -> None:
 
 def test_ends_with_results(site: Site) -> None:
     """0.3.0 serves a store with recorded ends, and its own successes never read as skipped."""
-    release = last_release.RELEASES["0.3.0"]
-    with locked("last-release"):
-        release.build_if_missing()
-    old, names = release.programs, ["succeeded", "failed", "cancelled", "skipped"]
+    old = programs_of("0.3.0")
+    names = ["succeeded", "failed", "cancelled", "skipped"]
     nodes = begin(site), site.start_sidecar(NEW)
     site.ok(NEW, "group update g --retry-max-times 0 --results on")
     work_on(site, NEW, "succeeded", "true")
@@ -246,3 +242,40 @@ def test_ends_with_results(site: Site) -> None:
     site.start_broker(NEW)
     site.start_sidecar(NEW)
     assert ends(site, NEW, *names, "between") == [*names, "unknown"]
+
+
+def states(site: Site, programs: Path, names: list[str]) -> list[str]:
+    """Returns the state of each job of the job queue."""
+    line = "job status --queue q --output json --id"
+    return [json.loads(site.ok(programs, f"{line} {name}"))["state"] for name in names]
+
+
+@pytest.mark.parametrize("version", versions_since("0.4.0"))
+def test_job_queue(version: str, site: Site) -> None:
+    """A release serves a job queue with a job in each state, and today's programs see its work."""
+    old = programs_of(version)
+    names = ["succeeded", "failed", "retrying", "cancelled", "scheduled", "waiting"]
+    nodes = [site.start_broker(NEW), site.start_sidecar(NEW)]
+    site.ok(NEW, "queue create q --retry-delay 1h")
+    endings = {"succeeded": "true", "failed": f"{NEW}/waybill job fail", "retrying": "false"}
+    for name, program in endings.items():
+        site.ok(NEW, f"job send --queue q --id {name} --body x")
+        site.ok(NEW, f"work --queue q --max-jobs 1 -- {program}")
+    site.ok(NEW, "job send --queue q --id cancelled --body x")
+    site.ok(NEW, "job cancel --queue q --id cancelled")
+    site.ok(NEW, "job send --queue q --id scheduled --body x --delay 1h")
+    site.ok(NEW, "job send --queue q --id waiting --body x")
+    for node in reversed(nodes):
+        node.stop()
+    site.ok(old, "store check data")
+    nodes = [site.start_broker(old), site.start_sidecar(old)]
+    assert states(site, old, names) == names
+    for action in ("redrive", "retry", "run"):
+        site.ok(old, f"job {action} --queue q --all")
+    site.ok(old, "work --queue q --max-jobs 4 -- true")
+    for node in reversed(nodes):
+        node.stop()
+    site.start_broker(NEW)
+    site.start_sidecar(NEW)
+    expected = ["cancelled" if name == "cancelled" else "succeeded" for name in names]
+    assert states(site, NEW, names) == expected

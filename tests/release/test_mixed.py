@@ -3,12 +3,11 @@
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-import last_release
 import pytest
-from environment import locked
 from harness.waiting import until
-from rig import NEW, OLD, Site
+from rig import NEW, OLD, Site, programs_of, versions_since
 
 # The first check may have to build the older release.
 pytestmark = [
@@ -22,30 +21,32 @@ for _ in $(seq 300); do [ -e finish ] && exec echo ended >> long; sleep 1; done"
 LONG_JOBS = 3
 
 
-def produce(site: Site, stop: threading.Event) -> set[str]:
+def produce(site: Site, programs: Path, stop: threading.Event) -> set[str]:
     """Sends short jobs, and returns those that were confirmed."""
     confirmed = set()
     for number in itertools.takewhile(lambda _: not stop.wait(0.1), itertools.count()):
-        if site.attempt(OLD, f"message send --topic short --body {number}").returncode == 0:
+        if site.attempt(programs, f"message send --topic short --body {number}").returncode == 0:
             confirmed.add(str(number))
     return confirmed
 
 
 @pytest.mark.parametrize("order", [["broker", "sidecar"], ["sidecar", "broker"]], ids="-then-".join)
-def test_upgrade(order: list[str], site: Site) -> None:
+@pytest.mark.parametrize("version", versions_since("0.2.0"))
+def test_upgrade(version: str, order: list[str], site: Site) -> None:
     """Long jobs run once, beyond both restarts and their leases, and no short one is lost."""
+    old = programs_of(version)
     starts = {"broker": site.start_broker, "sidecar": site.start_sidecar}
-    running = {name: start(OLD) for name, start in starts.items()}
+    running = {name: start(old) for name, start in starts.items()}
     for name, job in (("long", LONG_JOB), ("short", 'echo "$(cat)" >> short')):
-        site.ok(OLD, f"topic create {name}")
-        site.ok(OLD, f"group create {name} --invisible-duration 15s --max-leases 10")
-        site.spawn(OLD, f"work --topic {name} --group {name} --concurrency 8 -- sh -c", job)
+        site.ok(old, f"topic create {name}")
+        site.ok(old, f"group create {name} --invisible-duration 15s --max-leases 10")
+        site.spawn(old, f"work --topic {name} --group {name} --concurrency 8 -- sh -c", job)
     for _ in range(LONG_JOBS):
-        site.ok(OLD, "message send --topic long --body x")
+        site.ok(old, "message send --topic long --body x")
     until("the long jobs run", lambda: len(site.read("long").split()) == LONG_JOBS)
     stop = threading.Event()
     with ThreadPoolExecutor() as pool:
-        sent = pool.submit(produce, site, stop)
+        sent = pool.submit(produce, site, old, stop)
         try:
             for name in order:
                 running[name].stop()
@@ -115,11 +116,10 @@ def test_old_sidecar(site: Site) -> None:
 
 
 @pytest.mark.parametrize("older", ["broker", "sidecar"])
-def test_reports_with_last_release(older: str, site: Site) -> None:
+@pytest.mark.parametrize("version", versions_since("0.3.0"))
+def test_reports_with_a_release(version: str, older: str, site: Site) -> None:
     """Progress, a checkpoint and a result arrive, although reports have gained a field."""
-    with locked("last-release"):
-        last_release.LAST.build_if_missing()
-    programs = {"broker": NEW, "sidecar": NEW, older: last_release.LAST.programs}
+    programs = {"broker": NEW, "sidecar": NEW, older: programs_of(version)}
     site.start_broker(programs["broker"])
     site.start_sidecar(programs["sidecar"])
     begin(site)
@@ -132,3 +132,22 @@ def test_reports_with_last_release(older: str, site: Site) -> None:
     until("the status has the reports", lambda: all(it in site.ok(NEW, status) for it in reports))
     (site.folder / "finish").touch()
     assert site.ok(NEW, f"{status} --wait --raw").strip() == "printed"
+
+
+@pytest.mark.parametrize("older", ["broker", "sidecar"])
+@pytest.mark.parametrize("version", versions_since("0.4.0"))
+def test_job_queue_with_a_release(version: str, older: str, site: Site) -> None:
+    """The commands of both versions share a job queue, and a retry resumes from its checkpoint."""
+    old = programs_of(version)
+    programs = {"broker": NEW, "sidecar": NEW, older: old}
+    site.start_broker(programs["broker"])
+    site.start_sidecar(programs["sidecar"])
+    site.ok(NEW, "queue create q --retry-delay 1s")
+    site.ok(old, "job send --queue q --id a --once --tenant acme --priority 9 --body first")
+    site.ok(NEW, "job send --queue q --id a --once --body second")
+    failing = f"'{old}/waybill' job checkpoint page-7; exit 1"
+    site.spawn(old, "work --queue q --max-jobs 1 -- sh -c", failing).wait(60)
+    resuming = 'echo "$(cat) $WAYBILL_ATTEMPT $WAYBILL_CHECKPOINT"'
+    site.spawn(NEW, "work --queue q --result -- sh -c", resuming)
+    for commands in (old, NEW):
+        assert site.ok(commands, "job status --queue q --id a --wait --raw") == "first 2 page-7\n"
