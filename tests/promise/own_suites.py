@@ -40,10 +40,19 @@ class Suite:
     on_terminal: bool = False
 
 
-INSTALL_CLIENTS = (
-    "tests/conformance/run --endpoint none:0 --admin none:0 --clients python,node,java "
-    "--install-only"
-)
+TODAYS_TREE = shlex.quote(str(ROOT))
+INSTALL = "tests/conformance/run --endpoint none:0 --admin none:0 --install-only --clients"
+INSTALL_CLIENTS = f"{INSTALL} python,node,java"
+# The failures need the Rust client, whose 250 crates are compiled once for all releases. Cargo
+# could take today's agent for the release's, so the copy lacks the record of that build.
+RUST_BUILD = "tests/conformance/rust/target"
+INSTALL_RUST_CLIENT = f"""set -e
+if [ ! -e {RUST_BUILD} ]; then
+    {TODAYS_TREE}/{INSTALL} rust
+    cp -a {TODAYS_TREE}/{RUST_BUILD} {RUST_BUILD}
+    rm -rf {RUST_BUILD}/debug/.fingerprint/conformance-rust-*
+fi
+{INSTALL} rust"""
 # A release's libraries get the packages that it named, which today's may no longer use.
 INSTALL_TOOLS = "scripts/setup test"
 BUILD_TYPESCRIPT = "scripts/setup libraries && npm --prefix clients/typescript run build:tests"
@@ -66,7 +75,7 @@ FAILURES = Suite(
     r" *[\d.]+s (?P<check>.+?) +(?P<result>✓|FAIL)(?: |$)",
     "FAIL",
     cores=1,
-    setup=(INSTALL_CLIENTS,),
+    setup=(INSTALL_CLIENTS, INSTALL_RUST_CLIENT),
 )
 # The other modules link the release's own broker. The metrics tests demand equality with the
 # release's page, which any new metric breaks. The tests share statics, so each needs a process.
@@ -79,18 +88,19 @@ COMMANDS = Suite(
     setup=(f"{COMMAND_TESTS} --no-run",),
 )
 # The suites that each release added or replaced. It has the others of the release before it.
+# They begin in this order, which puts one that mostly waits beside one that mostly computes.
 SUITES = {
     "0.2.0": {
         "old-sidecar": replace(FAILURES, older="waybill-sidecar"),
-        "old-broker": replace(FAILURES, older="waybill-broker"),
         "commands": COMMANDS,
+        "old-broker": replace(FAILURES, older="waybill-broker"),
         # That test expects the output for a pipe, which no release prints on a terminal.
         "terminal": replace(
             COMMANDS,
             command=f"{COMMANDS.command} --skip text_of_a_producer_neither_steers",
             on_terminal=True,
         ),
-        # The Rust client is a long build for each release. The stage conformance-rust runs it.
+        # The stage conformance-rust runs the Rust client.
         "clients": Suite(
             "scripts/conformance --clients python,node,java,raw",
             r" *[\d.]+s (?P<check>\S+ +\S+) +(?P<result>✓|FAIL|known)(?: |$)",
