@@ -309,7 +309,7 @@ impl<'a> PopPoll<'a> {
         if mode == Mode::Lease {
             usage.give_way(&mut allowance, demand.max);
         }
-        if restriction == Some(Backoff::FirstAttempts) {
+        if matches!(restriction, Some(Backoff::FirstAttempts | Backoff::Trial { .. })) {
             // The older jobs of other brokers may be retries, which this worker would not get.
             allowance.before = Cutoff::default();
         }
