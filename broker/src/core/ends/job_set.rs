@@ -21,7 +21,8 @@ impl JobSet {
     }
 
     pub(in crate::core) fn set(&mut self, (queue, offset): Job, is_member: bool) {
-        let (key, bit) = ((queue, offset / BITS), 1_u64 << (offset % BITS));
+        let key = (queue, offset / BITS);
+        let bit = 1_u64 << (offset % BITS);
         if is_member {
             *self.0.entry(key).or_default() |= bit;
         } else if let Some(word) = self.0.get_mut(&key) {
@@ -36,7 +37,8 @@ impl JobSet {
         if offsets.is_empty() {
             return 0;
         }
-        let (first, last) = (offsets.start, offsets.end - 1);
+        let first = offsets.start;
+        let last = offsets.end - 1;
         let mut count = 0;
         for (&(_, number), word) in self.0.range((queue, first / BITS)..=(queue, last / BITS)) {
             let mut word = *word;

@@ -61,7 +61,8 @@ impl MarkTable {
     }
 
     pub(super) fn get(&self, scope: Scope, offset: u64) -> Marks {
-        let (word, bit) = (self.word(scope, offset / BITS), 1 << (offset % BITS));
+        let word = self.word(scope, offset / BITS);
+        let bit = 1 << (offset % BITS);
         Marks { has_succeeded: word.succeeded & bit != 0, was_skipped: word.skipped & bit != 0 }
     }
 
@@ -74,7 +75,8 @@ impl MarkTable {
         if offsets.is_empty() {
             return;
         }
-        let (first, last) = (offsets.start / BITS, (offsets.end - 1) / BITS);
+        let first = offsets.start / BITS;
+        let last = (offsets.end - 1) / BITS;
         // The neighbours are rebuilt too, so that equal runs merge.
         let near = self.runs.range((scope, 0)..=(scope, last + 1)).rev();
         let near = near.take_while(|(_, run)| run.end >= first);

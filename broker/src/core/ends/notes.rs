@@ -175,7 +175,7 @@ impl JobNotes {
         for (flag, setting) in [(&self.keeps_results, RESULTS), (&self.has_tokens, DELIVERY_TOKEN)]
         {
             let is_on = setting.switch(&group.config.attributes) == Some(true);
-            let _table = is_on.then(|| self.lock_for_use());
+            let _table = if is_on { Some(self.lock_for_use()) } else { None };
             flag.store(is_on, Ordering::Relaxed);
         }
     }
@@ -317,14 +317,15 @@ impl JobNotes {
 
     pub(in crate::core) fn progress(&self, job: Job, pop_time_ms: i64) -> Option<Progress> {
         let table = self.table.lock();
-        table.progress.get(&job).filter(|it| it.pop_time_ms == pop_time_ms)?.progress.clone()
+        let last = table.progress.get(&job)?;
+        if last.pop_time_ms == pop_time_ms { last.progress.clone() } else { None }
     }
 
     /// Returns the lease time of a delivery's last progress or checkpoint.
     pub(in crate::core) fn reported_ms(&self, delivery: DeliveryRef) -> Option<i64> {
         let table = self.table.lock();
         let last = table.progress.get(&(delivery.queue, delivery.offset))?;
-        (last.pop_time_ms == delivery.pop_time_ms).then_some(last.at_ms)
+        if last.pop_time_ms == delivery.pop_time_ms { Some(last.at_ms) } else { None }
     }
 
     /// Returns the signals of [`Self::announce_end`] and [`Self::announce_change`].

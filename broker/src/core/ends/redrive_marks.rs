@@ -25,7 +25,8 @@ pub(in crate::core) struct LetterTable {
 impl RedriveMarks {
     /// Loads the marks of existing topics and deletes all other rows.
     pub(in crate::core) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
-        let (mut marks, mut gone) = (LetterTable::default(), Vec::new());
+        let mut marks = LetterTable::default();
+        let mut gone = Vec::new();
         for (key, value) in store.scan(Keyspace::Redriven, &[])? {
             match (read_key(&key), Bits::try_from(value.as_ref())) {
                 (Some((queue, block)), Ok(bits)) if topics.contains(&queue.topic) => {
@@ -161,7 +162,8 @@ mod tests {
         #[test]
         fn marks_are_a_set(offsets in proptest::collection::vec(0_u64..5_000, 0..60), min in 0_u64..5_000) {
             let queue = QueueKey { topic: 7, queue: 3 };
-            let (mut marks, mut batch) = (LetterTable::default(), Batch::new());
+            let mut marks = LetterTable::default();
+            let mut batch = Batch::new();
             for some in offsets.chunks(5) {
                 marks.mark(queue, 0, some, &mut batch);
             }
