@@ -28,6 +28,8 @@ const HEAD_START_MS: i64 = 300;
 /// The queue stands still if no other member receives a job for this long after a failing worker
 /// was refused one. A member with a free slot, or with short jobs, comes sooner.
 const STANDSTILL_MS: i64 = 1_500;
+/// The longest time that a failing worker leaves to members that have shown a slower pace.
+const STANDSTILL_MS_MAX: i64 = 30_000;
 /// A job that runs this much longer than twice the slowest failure counts as a success. A healthy
 /// worker would otherwise have one slot for as many hours as its trial takes.
 const OUTLASTED_MS: i64 = 10_000;
@@ -47,6 +49,8 @@ struct Streak {
     longest_run_ms: i64,
     /// The first time that it was refused a job since a sound member has received one.
     refused_ms: Option<i64>,
+    /// The longest time from such a refusal until a sound member received a job.
+    longest_gap_ms: i64,
 }
 
 impl Streak {
@@ -55,7 +59,10 @@ impl Streak {
     }
 
     fn stands_still(&self, now_ms: i64) -> bool {
-        self.refused_ms.is_some_and(|refused_ms| now_ms - refused_ms >= STANDSTILL_MS)
+        // Beside a sound worker with jobs of 3 s, the queue would otherwise stand still during each
+        // of them, and a broken worker would fail the first attempt of nearly every job.
+        let patience_ms = (2 * self.longest_gap_ms).clamp(STANDSTILL_MS, STANDSTILL_MS_MAX);
+        self.refused_ms.is_some_and(|refused_ms| now_ms - refused_ms >= patience_ms)
     }
 }
 
@@ -130,9 +137,11 @@ impl Streaks {
     }
 
     /// Records that a member that does not back off has received a job.
-    pub(in crate::core) fn record_delivery(&mut self) {
+    pub(in crate::core) fn record_delivery(&mut self, now_ms: i64) {
         for streak in self.0.values_mut() {
-            streak.refused_ms = None;
+            if let Some(refused_ms) = streak.refused_ms.take() {
+                streak.longest_gap_ms = streak.longest_gap_ms.max(now_ms - refused_ms);
+            }
         }
     }
 
@@ -191,15 +200,12 @@ impl Streaks {
         &self,
         now_ms: i64,
         holder: u32,
-        max_attempts: u32,
         mut running: impl Iterator<Item = &'a Lease>,
     ) -> Option<Backoff> {
         let streak = self.0.get(&holder).filter(|streak| streak.is_failing())?;
         let waits = now_ms < streak.failed_ms + PAUSES_MS.get(streak.failed_trials)?
             || running.any(|lease| lease.pop_time_ms >= streak.began_ms);
-        // Without retries, each failed first attempt is a dead letter.
-        let may_go_on = max_attempts > 1 && streak.stands_still(now_ms);
-        Some(match (waits, may_go_on) {
+        Some(match (waits, streak.stands_still(now_ms)) {
             (false, _) => Backoff::Trial { follows_failed_trial: streak.failed_trials > 0 },
             (true, true) => Backoff::FirstAttempts,
             (true, false) => Backoff::Wait,

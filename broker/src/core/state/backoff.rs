@@ -74,9 +74,7 @@ impl State {
         let now_ms = self.now();
         let leases = ledger.of_holder(holder).map(|(.., lease)| lease);
         let running = leases.filter(|lease| lease.is_leased(now_ms));
-        let max_attempts = of.max_attempts.load(Ordering::Relaxed);
-        let backoff =
-            of.health.table.lock().streaks.backoff(now_ms, holder, max_attempts, running)?;
+        let backoff = of.health.table.lock().streaks.backoff(now_ms, holder, running)?;
         Some((backoff, Some(trial)))
     }
 
@@ -89,11 +87,14 @@ impl State {
         backoff: Option<Backoff>,
         batch: &LeasedBatch,
     ) {
+        // Without retries, each failed first attempt is a dead letter. So the worker keeps to its
+        // growing pauses, however long the queue waits.
+        let has_retries = of.max_attempts.load(Ordering::Relaxed) > 1;
         match backoff {
             None | Some(Backoff::Caution) if !batch.messages.is_empty() => {
-                of.health.table.lock().streaks.record_delivery();
+                of.health.table.lock().streaks.record_delivery(self.now());
             }
-            Some(Backoff::Wait) if batch.is_left_to_others => {
+            Some(Backoff::Wait) if batch.is_left_to_others && has_retries => {
                 let holder = self.holders.find(client);
                 of.health.table.lock().streaks.record_refusal(self.now(), holder);
             }

@@ -209,8 +209,30 @@ async fn the_pause_applies_again_once_the_other_worker_receives() {
 }
 
 #[tokio::test]
-async fn without_retries_the_pause_holds_beside_a_busy_worker() {
+async fn a_failing_worker_learns_the_pace_of_the_other_one() {
+    let rig = backlog(30).await;
+    stand_still(&rig, HOUR_MS).await;
+    rig.clock.advance(500);
+    assert_eq!(receive(&rig, "sound", 1).await.len(), 1);
+    // The other worker has come after 2 s, so it now gets 4 s. The pause ends in between.
+    assert!(receive(&rig, "doubted", 8).await.is_empty());
+    rig.clock.advance(1_900);
+    assert!(receive(&rig, "doubted", 8).await.is_empty());
+    rig.clock.advance(100);
+    assert_eq!(fail(&rig, "doubted", 8, HOUR_MS).await, 1);
+    rig.clock.advance(1_900);
+    assert_eq!(receive(&rig, "doubted", 8).await.len(), 8);
+}
+
+#[tokio::test]
+async fn without_retries_the_pauses_hold_and_grow_beside_a_busy_worker() {
     let rig = backlog_in(group(0), 30).await;
     stand_still(&rig, HOUR_MS).await;
-    assert!(receive(&rig, "doubted", 8).await.is_empty());
+    for rest_ms in [2_500, 16_000, 30_000] {
+        assert!(receive(&rig, "doubted", 8).await.is_empty());
+        rig.clock.advance(rest_ms - 1);
+        assert!(receive(&rig, "doubted", 8).await.is_empty(), "{rest_ms}");
+        rig.clock.advance(1);
+        assert_eq!(fail(&rig, "doubted", 8, HOUR_MS).await, 1);
+    }
 }
