@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::names::RETRY_PREFIX;
@@ -232,10 +233,18 @@ impl Receiver {
         let on = switches.filter(|it| it.switch(attributes) == Some(true));
         let set = set.chain(on.map(|it| it.key));
         let set: Vec<_> = set.map(str::to_owned).collect();
+        // Even a consumer that pops pulls its group's retry topic, which then stays empty. A job
+        // queue's group may also read other topics, such as its results.
+        let has_jobs = |topic: &str| {
+            if is_queue_group(attributes) {
+                topic == group.config.group_name
+            } else {
+                !topic.starts_with(RETRY_PREFIX)
+            }
+        };
         let is_pulled = |of: &Arc<GroupTopic>| {
-            // Even a consumer that pops pulls its group's retry topic, which then stays empty.
             let topic = self.state.catalog.topic_by_id(of.topic);
-            topic.is_some_and(|topic| !topic.config.topic_name.starts_with(RETRY_PREFIX))
+            topic.is_some_and(|topic| has_jobs(&topic.config.topic_name))
                 && of.open_ledger().is_some_and(|ledger| ledger.is_pulled(self.state.now()))
         };
         match !set.is_empty() && self.state.group_topics_of(group.id).iter().any(is_pulled) {

@@ -27,6 +27,7 @@ async fn the_log_the_command_and_the_console_name_the_remedy() {
     // A consumer that pops does this too.
     rig.send(&rig.ports[0], "root", "topic=%RETRY%q").await;
     pull(&rig, "topic=%RETRY%q queueId=0").await;
+    pull(&rig, "topic=%RESULT%q queueId=0").await;
     for view in views() {
         assert!(!view.contains(REMEDY[0]), "{view}");
     }
