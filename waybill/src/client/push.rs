@@ -161,6 +161,11 @@ impl PushConsumer {
         delivery.attempt < self.rules.borrow().max_attempts
     }
 
+    /// Returns whether a delivery is a retry in the second half of its job's attempts.
+    pub(crate) fn is_late_retry(&self, delivery: &Delivery) -> bool {
+        delivery.attempt > (self.rules.borrow().max_attempts / 2).max(1)
+    }
+
     /// Receives from the topic with this index. The result is empty if the long poll times out.
     pub(crate) async fn receive(
         &self,

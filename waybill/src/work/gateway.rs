@@ -2,7 +2,7 @@
 //!
 //! The two look alike until a job succeeds. A pause would hold up the good jobs behind the bad
 //! ones, and going on would use up the attempts of the backlog. So a worker in doubt goes on with
-//! first attempts, which show whether the application is there, and spaces out the retries.
+//! early attempts, which show whether the application is there, and spaces out the late ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

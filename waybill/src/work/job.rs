@@ -131,7 +131,12 @@ impl JobContext {
 
     /// Returns the time for which a job must be snoozed instead of beginning now.
     pub(super) fn postponement(&self, delivery: &Delivery) -> Option<Duration> {
-        if delivery.attempt > 1 { self.gateway.lock().postpone_retry(Instant::now()) } else { None }
+        // A good job that has failed once would otherwise compete with every bad one for its turn.
+        if self.consumer.is_late_retry(delivery) {
+            self.gateway.lock().postpone_retry(Instant::now())
+        } else {
+            None
+        }
     }
 
     /// Snoozes a job that has not begun.

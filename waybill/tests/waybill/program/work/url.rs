@@ -344,6 +344,22 @@ fn answers_of_502_hold_up_no_good_job() {
 }
 
 #[test]
+fn answers_of_502_hold_up_no_early_retry() {
+    let shop = Shop::open(&["--retry-max-times", "3", "--retry-delays", "1s,2h"]);
+    shop.send_lines("jobs", (0..20).map(|_number| json!({"body": "bad"})));
+    let (handler, _worker) = shop.handler(&[]);
+    let mut retries = 0;
+    // Spaced out, these retries would take over seven minutes.
+    let began = std::time::Instant::now();
+    while retries < 20 {
+        let request = handler.next();
+        retries += usize::from(request.headers["Waybill-Attempt"] == "2");
+        request.answer("502 Source Is Down", "");
+        assert!(began.elapsed().as_secs() < 120, "only {retries} retries have begun");
+    }
+}
+
+#[test]
 fn a_proxy_without_its_application_spares_the_retries_of_the_backlog() {
     let shop = Shop::open(&["--retry-max-times", "1", "--retry-delays", "1s"]);
     shop.send_lines("jobs", (0..20).map(|number| json!({"body": number.to_string()})));
