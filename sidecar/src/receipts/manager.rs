@@ -307,7 +307,7 @@ impl Receipts {
     /// but adoption ends.
     pub async fn wait_for_clients(&self, limit: Duration) {
         self.shared.with(|core, _| core.stop_adopting());
-        self.wait_until(limit, |stats| stats.tracked == stats.let_go).await;
+        self.wait_until(limit, |_| !self.shared.read(|core, _| core.has_awaited_leases())).await;
     }
 
     /// Stops renewing and waits up to `limit` until all leases are released or left to expire.

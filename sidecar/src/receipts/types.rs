@@ -47,7 +47,7 @@ pub struct ReceivedLease {
     pub mode: Mode,
 }
 
-/// A lease that another sidecar delivered with renewal off, and that nobody has changed since.
+/// A lease that another sidecar delivered with renewal off, and that this one does not adopt.
 #[derive(Clone, Debug)]
 pub struct InheritedLease {
     /// The topic.

@@ -80,7 +80,8 @@ impl MessageService {
                     live.push((LeaseKey::new(broker, topic, (*queue, *offset, *pop)), i64::MAX));
                 }
                 if let Some(heir) = &heir {
-                    let leases = unchanged_leases(broker, &list, request.invisible_ms);
+                    let adopts = service.inner.config.get().enable_proxy_auto_renew;
+                    let leases = inherited_leases(broker, &list, request.invisible_ms, adopts);
                     heir.inherit_leases(&request.client_id, &request.group, &leases);
                 }
                 highest = highest.max(epoch);
@@ -140,11 +141,21 @@ fn have_all_revoked_jobs(counts: &[Option<BrokerCount>]) -> bool {
 }
 
 /// Returns the live leases that began with at least `length_ms` and were never changed.
-fn unchanged_leases(broker: &str, list: &LeaseList, length_ms: i64) -> Vec<InheritedLease> {
-    let is_unchanged = |lease: &&LeaseView| {
-        lease.changes == 0
-            && lease.deadline > list.now
-            && lease.invisible_time >= length_ms.saturating_sub(POP_AHEAD_MS)
+///
+/// A lease that an earlier sidecar has extended is offered for adoption. A sidecar that `adopts`
+/// nothing inherits that one too, or its job would expire in the buffer after all.
+fn inherited_leases(
+    broker: &str,
+    list: &LeaseList,
+    length_ms: i64,
+    adopts: bool,
+) -> Vec<InheritedLease> {
+    let is_inherited = |lease: &&LeaseView| {
+        let is_unchanged =
+            lease.changes == 0 && lease.invisible_time >= length_ms.saturating_sub(POP_AHEAD_MS);
+        let is_extended =
+            lease.changes > 0 && lease.changed_by.as_deref() == ChangedBy::Renewal.word();
+        lease.deadline > list.now && (is_unchanged || (is_extended && !adopts))
     };
     let inherited = |lease: &LeaseView| InheritedLease {
         topic: lease.topic.clone(),
@@ -162,7 +173,7 @@ fn unchanged_leases(broker: &str, list: &LeaseList, length_ms: i64) -> Vec<Inher
         reconsume_times: lease.attempts.saturating_sub(1).cast_signed(),
         left_ms: lease.deadline.saturating_sub(list.now),
     };
-    list.leases.iter().filter(is_unchanged).map(inherited).collect()
+    list.leases.iter().filter(is_inherited).map(inherited).collect()
 }
 
 /// Returns whether a lease has neither expired nor been released.

@@ -116,8 +116,20 @@ impl ReceiptTable {
             mode: Mode::Passive,
         };
         let slot = self.track(now, holder, RenewalRule::Configured, &item, false);
-        self.adopted.insert(slot, deadline.saturating_sub(lease.handle.invisible_time));
+        // Only the earlier sidecar saw which jobs have ended, so this one may have just begun.
+        self.adopted.insert(slot, now);
         self.set_deadline(now, slot, deadline);
+    }
+
+    /// Returns whether a shutdown should wait for a job.
+    ///
+    /// It does not wait for a passive lease, which is tracked only in case it needs an extension.
+    #[must_use]
+    pub fn has_awaited_leases(&self) -> bool {
+        self.names.owners.values().any(|owner| {
+            successors(self.entries.get(owner.head), |entry| self.entries.get(entry.next))
+                .any(|entry| entry.mode != Mode::Passive && entry.action != DueAction::Relinquished)
+        })
     }
 
     /// Returns a client's leases from `slot` on, newest first.

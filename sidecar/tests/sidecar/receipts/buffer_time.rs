@@ -149,10 +149,9 @@ fn a_failed_extension_is_repeated() {
     ack(&mut world, &jobs[1]);
 }
 
-#[test]
-fn an_inherited_lease_is_extended_but_never_released() {
-    let mut world = World::new();
-    let jobs: Vec<_> = (0..9).map(|offset| handle(offset, 77)).collect();
+/// Returns jobs from another sidecar, whose leases have 25 s left.
+fn inherit(world: &mut World, count: i64) -> Vec<ReceiptHandle> {
+    let jobs: Vec<_> = (0..count).map(|offset| handle(offset, 77)).collect();
     for job in jobs.iter().rev() {
         let lease = InheritedLease {
             topic: HOLDER.topic.into(),
@@ -162,6 +161,35 @@ fn an_inherited_lease_is_extended_but_never_released() {
         };
         world.core.inherit_lease(world.now, HOLDER.client, HOLDER.group, &lease);
     }
+    jobs
+}
+
+#[test]
+fn an_inherited_job_may_have_just_begun_and_gets_one_lease_for_that() {
+    let mut world = World::new();
+    let jobs = inherit(&mut world, 2);
+    assert_eq!(run_for(&mut world, LEASE - 1_000), 2);
+    assert!(jobs.iter().all(|job| world.newest(job).is_some()));
+    assert_eq!(run_for(&mut world, 1_200), 0);
+    assert_eq!(world.dropped(DropReason::Expired), 2);
+}
+
+#[test]
+fn a_shutdown_waits_for_no_passive_lease() {
+    let mut world = World::new();
+    world.hold(&handle(1, 77), Mode::Passive);
+    assert!(!world.core.has_awaited_leases());
+    let kept = handle(2, 77);
+    world.hold(&kept, Mode::Keep);
+    assert!(world.core.has_awaited_leases());
+    ack(&mut world, &kept);
+    assert!(!world.core.has_awaited_leases());
+}
+
+#[test]
+fn an_inherited_lease_is_extended_but_never_released() {
+    let mut world = World::new();
+    let jobs = inherit(&mut world, 9);
     work(&mut world, jobs[..8].to_vec(), 1, |_| 20_000);
     assert_eq!(world.tracked(), 1);
     world.core.client_lost(world.now, HOLDER.client, None);

@@ -72,6 +72,31 @@ async fn an_administrators_extension_stays() {
     assert!(rig.leases("g").await[0]["invisibleTime"].as_i64() >= Some(HOUR_MS));
 }
 
+/// The sidecar adopts no lease, so it must take over the one that its predecessor has extended.
+async fn an_extended_lease_is_inherited() {
+    let rig = BrokerRig::with_slots("a", "auto").await;
+    let settings = format!("{SHORT_LEASES}enableProxyAutoRenew: false\n");
+    let first = rig.sidecar("1", &settings).await;
+    let second = rig.sidecar("2", &settings).await;
+    rig.fill("t", 1).await;
+    let mut at_first = Client::new(&first.endpoint, "c", "g").await;
+    let entry = BatchChangeInvisibleEntry {
+        extra_info: at_first.receive(1).await.remove(0),
+        invisible_time: 25_000,
+        changed_by: ChangedBy::Renewal.word().map(str::to_owned),
+        ..Default::default()
+    };
+    rig.ok(waybill_admin::leases::change("g", "t", vec![entry]).command()).await;
+    let at_second = Client::new(&second.endpoint, "c", "g").await;
+    rig.fill("u", 1).await;
+    served(poll(&at_second, "u", "a")).await;
+    until("the next sidecar extends it", async || {
+        let leases = rig.leases("g").await;
+        leases.iter().any(|lease| lease["topic"] == "t" && lease["changes"] == 2)
+    })
+    .await;
+}
+
 /// The cases share the wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_buffered_job_gets_its_whole_lease_also_from_another_sidecar() {
@@ -80,5 +105,6 @@ async fn a_buffered_job_gets_its_whole_lease_also_from_another_sidecar() {
         last_job_is_extended("enableGrpcChannelReceiptHandleRenew", true),
         last_job_is_extended("enableProxyAutoRenew", false),
         an_administrators_extension_stays(),
+        an_extended_lease_is_inherited(),
     );
 }
