@@ -71,6 +71,11 @@ hung, overdue = videos.job(hang), timed.job(hang)
 
 
 @videos.job
+def shell(job):
+    subprocess.run("sleep 600 & echo spawned $! >> notes; wait", shell=True)
+
+
+@videos.job
 async def block_loop(job):
     job.progress(0.5, "blocking")
     time.sleep(600)

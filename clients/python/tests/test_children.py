@@ -66,6 +66,16 @@ def test_no_process_of_a_hung_job_outlives_its_stop_or_its_worker(site, end):
     until("the processes end", lambda: not any(map(is_alive, pids)))
 
 
+def test_the_programs_of_an_interrupted_job_end_too(site):
+    site.variables["STOP_GRACE_S"] = "200"
+    run = fleet.shell.send()
+    site.command("fleet:videos --processes 1")
+    program = int(site.note_of("spawned")[0])
+    run.cancel()
+    until("the program ends", lambda: not is_alive(program))
+    assert fleet.pid.send().result(LIMIT_S) == loaded(site)[1]
+
+
 def test_a_stopped_job_saves_and_resumes_without_using_an_attempt(site):
     run = fleet.video.send("job")
     worker = site.command("fleet:videos --processes 1 --drain-timeout 100ms")
@@ -131,3 +141,17 @@ def test_a_child_that_cannot_start_ends_the_worker_before_any_job(site, main, te
     output = worker.stderr.read()
     assert worker.wait() == 1 and text in output and "before its first job" in output
     assert "works on queue" not in output
+
+
+def test_a_child_that_gets_sigterm_while_it_loads_is_replaced(site):
+    main = '''
+if __name__ == "__main__":
+    ship.send(Order(7))
+    queue.work(processes=1, max_jobs=1)
+elif not os.path.exists("signalled"):
+    open("signalled", "w").close()
+    os.kill(os.getpid(), 15)
+'''
+    (site.folder / "script.py").write_text(SCRIPT + main)
+    site.python("script.py")
+    assert (site.folder / "signalled").exists()

@@ -88,6 +88,14 @@ class Process(Link[Ready | Done]):
         if not self.exit_code.done():
             kill_group(self._process.pid)
 
+    def may_have_subprocesses(self) -> bool:
+        """Only Linux lists the processes of a group."""
+        if sys.platform != "linux":
+            return True
+        child = self._process.pid
+        pids = (int(name) for name in os.listdir("/proc") if name.isdigit())
+        return any(pid != child and group_of(pid) == child for pid in pids)
+
     def on_message(self, message: Ready | Done) -> None:
         if isinstance(message, Done):
             self._finish(message)
@@ -148,7 +156,12 @@ class ChildAttempt(Attempt):
         self._process = None
         if done:
             job._stopping = job._stopping or done.stopping
-            self._worker.reuse(process, done.memory_bytes)
+            # The shell of `subprocess.run` dies with a stopped job, but the program that it has
+            # started would run beside the next attempt. It ends with its child.
+            if job._stopping and process.may_have_subprocesses():
+                process.is_spent.set()
+            else:
+                self._worker.reuse(process, done.memory_bytes)
             return done.outcome
         if job._stopping:
             raise Stopped(job._stopping)
@@ -256,6 +269,10 @@ class ProcessWorker(Worker):
             process.send(setup)
             await process.is_spent.wait()
             if not process.was_ready:
+                # systemd signals every process, and a child that is still loading ends at that.
+                if process.exit_code.result() == -signal.SIGTERM:
+                    await self._end(process)
+                    continue
                 ending = describe_exit(process.exit_code.result())
                 raise Error(f"a child process {ending} before its first job; see stderr")
             self._slots.withdraw()
@@ -299,6 +316,13 @@ def start_child(connection: int, lifeline: int, board: int | None) -> "subproces
         pass_fds=[connection, lifeline] + ([] if board is None else [board]),
         start_new_session=True,
     )
+
+
+def group_of(pid: int) -> int | None:
+    try:
+        return os.getpgid(pid)
+    except OSError:
+        return None
 
 
 def kill_group(group: int) -> None:
