@@ -77,7 +77,12 @@ def broken_links():
     """Every relative link of a Markdown page leads to a file."""
     found = []
     for page in tracked("*.md"):
+        is_code = False
         for number, line in lines(page):
+            if line.startswith("```"):
+                is_code = not is_code
+            if is_code:
+                continue
             for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", line):
                 if not re.match(r"[a-z]+:", target) and not (page.parent / target).exists():
                     found.append(f"{where(page, number)}: nothing at {target}")
