@@ -144,14 +144,14 @@ def test_a_child_that_cannot_start_ends_the_worker_before_any_job(site, main, te
 
 
 def test_a_child_that_gets_sigterm_while_it_loads_is_replaced(site):
-    main = '''
+    main = """
 if __name__ == "__main__":
     ship.send(Order(7))
     queue.work(processes=1, max_jobs=1)
 elif not os.path.exists("signalled"):
     open("signalled", "w").close()
     os.kill(os.getpid(), 15)
-'''
+"""
     (site.folder / "script.py").write_text(SCRIPT + main)
     site.python("script.py")
     assert (site.folder / "signalled").exists()
