@@ -94,6 +94,38 @@ def test_a_hung_job_is_reported_and_delays_no_shutdown(site, options):
     assert worker.wait(LIMIT_S) == 0
 
 
+AT_ONCE = """
+import signal, threading, time
+from waybill import _signals
+
+main, seen = threading.get_ident(), []
+
+def stop_job():
+    raise KeyboardInterrupt
+
+def shut_down():
+    {in_handler}
+    seen.append("shutdown")
+
+_signals.Signals(shut_down).install()
+try:
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    signal.pthread_kill(main, signal.SIGTERM)
+    {pending}
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    for _ in range(600):
+        time.sleep(0.1)
+except KeyboardInterrupt:
+    print(*seen, "stopped")
+"""
+
+
+@pytest.mark.parametrize("moment", ["pending", "in_handler"])
+def test_the_interrupt_of_a_job_swallows_no_sigterm(site, moment):
+    steps = {"pending": "", "in_handler": "", moment: "_signals.call_in_handler(main, stop_job)"}
+    assert site.python("-c", AT_ONCE.format(**steps)) == "shutdown stopped\n"
+
+
 def test_a_reload_by_exec_strands_no_job(site):
     run = app.reloading.send()
     site.start(APP)

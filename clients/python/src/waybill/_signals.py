@@ -1,5 +1,6 @@
 """SIGTERM and Ctrl-C during `work()`, and the signal that interrupts a job on the main thread."""
 
+import _thread
 import contextlib
 import faulthandler
 import math
@@ -7,7 +8,9 @@ import os
 import signal
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
+from types import FrameType
 from typing import Any
 
 # A launcher may forward a signal that the whole process group has got already.
@@ -28,6 +31,9 @@ class Signals:
     def install(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             replaced[number] = signal.signal(number, self._handle)
+        # Errands have their own signal. Two pending signals of one number arrive as one, so with
+        # SIGTERM a worker would miss a shutdown that comes just as it interrupts a job.
+        replaced[signal.SIGURG] = signal.signal(signal.SIGURG, self._run_errand)
 
     def spare_child(self) -> None:
         """Lets a forked child outlast the first Ctrl-C, since its job is to finish."""
@@ -35,11 +41,18 @@ class Signals:
         self.errand, self._interrupt = None, lambda: None
         replaced[signal.SIGINT] = signal.signal(signal.SIGINT, self._handle)
 
-    def _handle(self, number: int, _frame: object) -> None:
-        if errand := self.errand:
+    def _run_errand(self, number: int, frame: FrameType | None) -> None:
+        if any(
+            outer.f_code is Signals._handle.__code__ for outer, _ in traceback.walk_stack(frame)
+        ):
+            # The errand's exception would cut the other handler short, so the signal comes again.
+            _thread.start_new_thread(signal_again, (threading.get_ident(), number))
+        elif errand := self.errand:
             self.errand = None
             errand()
-        elif time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:
+
+    def _handle(self, number: int, _frame: object) -> None:
+        if time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:
             self._times[number] = time.monotonic()
             self._count += 1
             if self._count > self._limit:
@@ -49,6 +62,12 @@ class Signals:
                 self._interrupt()
 
 
+def signal_again(thread: int, number: int) -> None:
+    """Pauses first, since a signal just before a system call does not end that call."""
+    time.sleep(0.05)
+    signal.pthread_kill(thread, number)
+
+
 def owner_of(number: int) -> Signals | None:
     owner = getattr(signal.getsignal(number), "__self__", None)
     return owner if isinstance(owner, Signals) else None
@@ -56,12 +75,11 @@ def owner_of(number: int) -> Signals | None:
 
 def call_in_handler(thread: int, errand: Callable[[], None]) -> bool:
     """Runs `errand` on that thread, even in a system call. Returns False if that is impossible."""
-    owner = owner_of(signal.SIGTERM)
+    owner = owner_of(signal.SIGURG)
     if not owner or thread != threading.main_thread().ident:
         return False
-    if not owner.errand:  # Otherwise a signal is on its way, and a second would count as a stop.
-        owner.errand = errand
-        signal.pthread_kill(thread, signal.SIGTERM)
+    owner.errand = errand
+    signal.pthread_kill(thread, signal.SIGURG)
     return True
 
 
