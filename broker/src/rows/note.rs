@@ -66,6 +66,12 @@ pub(crate) struct JobNote {
     /// The progress that the last snooze has reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) snooze: Option<Box<NotedProgress>>,
+    /// The date since which every report has said that its worker lacks the job's function.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unknown_since: Option<i64>,
+    /// The pop time of a delivery whose function is stuck in its worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stuck_pop: Option<i64>,
 }
 
 /// A progress with the pop time of its delivery.

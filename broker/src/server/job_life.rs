@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use waybill_protocol::internal::jobs::{
-    HandleReport, HandleReports, IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
+    HandleAnswer, HandleAnswers, HandleReport, HandleReports, IDS_MAX, JobFilter, JobPage,
+    PageQuery, SEEN, StatusesQuery,
 };
-use waybill_protocol::job::{
-    JobList, JobName, JobState, Report, ReportAnswer, ReportAnswers, WAIT_MS_MAX, WITH_MESSAGE,
-};
+use waybill_protocol::internal::sessions::StopReason;
+use waybill_protocol::job::{JobList, JobName, JobState, Report, WAIT_MS_MAX, WITH_MESSAGE};
 use waybill_protocol::remoting::Command;
 
 use super::ack::refused;
@@ -33,20 +33,34 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
         return Err(BrokerError::InvalidParameter(reason));
     }
     let mut reports = Vec::with_capacity(entries.len());
-    for HandleReport { queue_id, offset, pop_time, handle_ms, report } in entries {
+    for HandleReport { queue_id, offset, pop_time, handle_ms, report, cause } in entries {
         let delivery = DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time };
-        reports.push(WorkerReport { delivery, report, handle_ms: handle_ms.filter(|ms| *ms > 0) });
+        let handle_ms = handle_ms.filter(|ms| *ms > 0);
+        reports.push(WorkerReport { delivery, report, handle_ms, cause });
+    }
+    if reports.iter().any(|said| !said.cause.is_plain()) {
+        let (group, topic) = names(command)?;
+        broker.core().settle.fail_hopeless(group, topic, &mut reports)?;
     }
     broker.record_work(command, reports.iter().map(|it| (it.delivery, SignOfWork::Report)));
-    let rejection = |error: BrokerError| ReportAnswer {
-        code: error.code(),
-        remark: error.to_string(),
-        ..ReportAnswer::default()
+    let shift_ms = broker.core().state.date_shift();
+    let answer = |effect: Result<Effect, BrokerError>| match effect {
+        Ok(Effect::Changed { pop_time_ms, invisible_ms }) => HandleAnswer {
+            invisible_time: Some(invisible_ms),
+            until: Some(pop_time_ms + invisible_ms + shift_ms),
+            ..HandleAnswer::default()
+        },
+        Ok(Effect::Ended | Effect::Repeat) => HandleAnswer::default(),
+        Ok(effect @ Effect::TooLate(refusal)) => rejection(&refused(&effect), Some(refusal.reason)),
+        Ok(effect) => rejection(&refused(&effect), Some(StopReason::Lost)),
+        Err(error) => rejection(&error, None),
     };
-    let answers = apply(broker, command, &reports).await?.into_iter();
-    Ok(ok_json(&ReportAnswers {
-        entries: answers.map(|it| it.unwrap_or_else(rejection)).collect(),
-    }))
+    let effects = apply(broker, command, &reports).await?;
+    Ok(ok_json(&HandleAnswers { entries: effects.into_iter().map(answer).collect() }))
+}
+
+fn rejection(error: &BrokerError, stop: Option<StopReason>) -> HandleAnswer {
+    HandleAnswer { code: error.code(), remark: error.to_string(), stop, ..HandleAnswer::default() }
 }
 
 pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerResult {
@@ -57,15 +71,17 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
     };
     let error = Some(String::from_utf8_lossy(&command.body).into_owned());
     let reports = [WorkerReport::new(delivery, Report { error, ..Report::default() })];
-    apply(broker, command, &reports).await?.pop().transpose()?;
-    Ok(ok())
+    match apply(broker, command, &reports).await?.pop().transpose()? {
+        None | Some(Effect::Changed { .. } | Effect::Ended | Effect::Repeat) => Ok(ok()),
+        Some(effect) => Err(refused(&effect)),
+    }
 }
 
 async fn apply(
     broker: &Broker,
     command: &Command,
     reports: &[WorkerReport],
-) -> Result<Vec<Result<ReportAnswer, BrokerError>>, BrokerError> {
+) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
     let topic = required_field(command, "topic")?;
@@ -78,16 +94,7 @@ async fn apply(
     if let Some(began) = paced_from {
         Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
     }
-    let answers = effects.into_iter().map(|effect| match effect? {
-        Effect::Changed { pop_time_ms, invisible_ms } => Ok(ReportAnswer {
-            invisible_time: Some(invisible_ms),
-            until: Some(pop_time_ms + invisible_ms + core.state.date_shift()),
-            ..ReportAnswer::default()
-        }),
-        Effect::Ended | Effect::Repeat => Ok(ReportAnswer::default()),
-        effect => Err(refused(&effect)),
-    });
-    Ok(answers.collect())
+    Ok(effects)
 }
 
 pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {

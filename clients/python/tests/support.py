@@ -76,14 +76,13 @@ class Site:
     def counts(self):
         return self.call("groups/q/counts")["counts"]
 
-    def set_checkpoint(self, checkpoint, stays_snoozed=False):
+    def set_checkpoint(self, checkpoint):
         """Gives the one ready job a checkpoint, as another worker would."""
         (job,) = self.call("groups/q/receive", {"waitMs": 20_000})["messages"]
         nack = json.dumps({"count": False, "delayMs": 600_000, "checkpoint": checkpoint})
         path = f"/v1/leases/{job['receiptHandle']}/nack"
         assert servers.fetch(self.endpoint, path, nack)[0] == 200
-        if not stays_snoozed:
-            self.act("retry", job["messageId"])
+        self.act("retry", job["messageId"])
 
     def work(self, queue, concurrency=1):
         """Runs a worker on a thread, until the test ends."""

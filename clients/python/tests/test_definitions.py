@@ -18,11 +18,10 @@ def test_an_unknown_argument_leaves_the_job_to_newer_workers(site):
     old, new = site.queue(), site.queue()
     old.job(name="encode")(lambda job, url: "old")
     encode = new.job(name="encode")(lambda job, url, height=720: [height, job.attempt])
-    forgotten = encode.send("a", height=1)
-    site.set_checkpoint({"$waybill": {"unknownSince": 1}})
     run = encode.send("a", height=1080)
     old.drain()
-    assert "with the parameter 'height'" in reaches(forgotten, "failed").error
+    assert "with the parameter 'height'" in reaches(run, "snoozed").error
+    assert "unknownSince" in site.job(run.id)
     assert run.retry() and new.drain() == 1 and run.result(0) == [1080, 1]
 
 

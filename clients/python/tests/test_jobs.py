@@ -196,7 +196,7 @@ def test_a_wait_says_why_it_lasts(site, caplog, monkeypatch):
     broken = queue.job(name="broken")(lambda job: 1 / 0).send()
     queue.drain()
     unknown = echo_on(site.queue()).send(1)
-    site.set_checkpoint({"$waybill": {"unknownSince": 1}}, stays_snoozed=True)
+    queue.drain()
     lonely = echo_on(site.queue("typo")).send(1)
     for run, text in ((broken, "ZeroDivision"), (unknown, "its function"), (lonely, "queue typo")):
         with pytest.raises(TimeoutError, match=text):
@@ -324,16 +324,16 @@ def test_an_old_worker_leaves_a_new_function_to_others_for_a_while(site):
     old, new = site.queue(), site.queue()
     echo_on(old)
     fresh = new.job(name="fresh")(lambda job: [job.attempt, job.checkpoint])
-    forgotten = fresh.send()
+    left_by_0_4_0 = fresh.send()
     site.set_checkpoint({"$waybill": {"unknownSince": 1}, "value": 17})
     run = fresh.send()
     old.drain()
-    assert "no worker has function 'fresh'" in reaches(forgotten, "failed").error
-    site.act("redrive", forgotten.id)
-    old.drain()
+    job = site.job(run.id)
+    assert job["snoozed"] and job["nextAt"] - job["unknownSince"] in range(9_000, 11_000)
+    assert "checkpoint" not in job
     site.call("groups/q/retry", {"all": True})
     new.drain()
-    assert (run.result(0), forgotten.result(0)) == ([1, None], [1, 17])
+    assert (run.result(0), left_by_0_4_0.result(0)) == ([1, None], [1, 17])
 
 
 def test_a_job_that_is_left_to_others_says_why(site):

@@ -1,5 +1,5 @@
 import type { Connection } from "./connection.js";
-import { isInvalid, Unavailable } from "./errors.js";
+import { hasStatus, Unavailable } from "./errors.js";
 import { backoffMs } from "./time.js";
 
 export const BATCH_ENTRIES = 1000;
@@ -120,8 +120,8 @@ export class Batcher<Item, Result> {
   }
 
   #fail(batch: Entry<Item, Result>[], error: Error): void {
-    if (isInvalid(error) && batch.length > 1) {
-      // One malformed entry rejects the whole batch, but must fail only its own call.
+    if (hasStatus(error, 413) && batch.length > 1) {
+      // A proxy may allow smaller requests than the server does.
       for (const entry of batch) entry.isAlone = true;
       this.#entries = batch.concat(this.#entries);
       return;

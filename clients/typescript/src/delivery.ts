@@ -24,8 +24,6 @@ const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
 const PARENT_CHECK_MS = 5000;
 const PROGRESS_INTERVAL_MS = 250;
-/** The error of an attempt that has timed out names the setting. No field of a status says so. */
-const TIMED_OUT = /--(job|stall)-timeout$/;
 
 /** What the code has defined for a queue. */
 export interface Definitions {
@@ -112,7 +110,7 @@ export class Delivery extends Job {
       return this.#leaveToOthers(`no handler for "${tag}"${hint}`);
     }
     this.#target = target;
-    const { unknownSince } = this.#stored.state;
+    // Workers of 0.4.0 keep this time in the checkpoint.
     delete this.#stored.state.unknownSince;
 
     let outcome: Outcome | undefined;
@@ -129,7 +127,6 @@ export class Delivery extends Job {
       outcome = ["ack", { result }];
     } catch (error) {
       if (error instanceof UnknownArguments && this.#isForNewerCode) {
-        this.#stored.state.unknownSince = unknownSince;
         return this.#leaveToOthers(`no handler that knows all arguments (${error.message})`);
       }
       outcome = this.#outcomeOf(error);
@@ -247,19 +244,14 @@ export class Delivery extends Job {
     const saved = Promise.resolve(this.#saves).then(async () => {
       const { receiptHandle } = this.#message;
       const checkpoint = writeCheckpoint({ ...this.#stored, ...change });
-      if (await this.#reports.extend.add({ receiptHandle, checkpoint }, Infinity)) {
-        Object.assign(this.#stored, change);
-      } else await this.#stopAsLost();
+      const stop = await this.#reports.extend.add({ receiptHandle, checkpoint }, Infinity);
+      if (stop) this.stop(stop);
+      else Object.assign(this.#stored, change);
     });
     this.#saves = saved.catch((error: unknown) =>
       this.#queue.connection.warn(`job ${this.id} cannot save a checkpoint: ${String(error)}`),
     );
     return saved;
-  }
-
-  /** A rejected checkpoint can overtake the session's event, which has the reason. */
-  async #stopAsLost(): Promise<void> {
-    if (!this.#stopped) this.stop(await whyLeaseEnded(this.#queue, this));
   }
 
   async #sendProgress(): Promise<void> {
@@ -270,9 +262,9 @@ export class Delivery extends Job {
       const report = { receiptHandle: this.#message.receiptHandle, progress: this.#progress };
       const version = this.#progressBox?.version ?? 0;
       this.#progress = undefined;
-      const isLeased = await this.#reports.extend.add(report, 0).catch(() => true);
+      const stop = await this.#reports.extend.add(report, 0).catch(() => undefined);
       if (this.#progressBox) this.#progressBox.delivered = version;
-      if (!isLeased && !this.#hasEnded) await this.#stopAsLost();
+      if (stop && !this.#hasEnded) this.stop(stop);
       await pause(PROGRESS_INTERVAL_MS);
     }
     this.#isReporting = false;
@@ -306,30 +298,21 @@ export class Delivery extends Job {
         return ["nack", { count: false, delayMs: SNOOZE_MS }];
       }
     }
-    return this.#leaveToOthers(`no schedule for ${this.id}`);
+    // Unlike a job, the tick of a schedule that is gone ends without a failure.
+    if (Date.now() >= (this.#stored.state.unknownSince ??= Date.now()) + ROLLOUT_MS) {
+      return ["ack", {}];
+    }
+    const checkpoint = writeCheckpoint(this.#stored);
+    const error = `a worker of ${this.#queue.name} has no schedule for ${this.id}`;
+    return ["nack", { count: false, delayMs: SNOOZE_MS, error, checkpoint }];
   }
 
-  /** During a rollout, another worker may know this job. */
+  /** During a rollout, another worker may know this job. The server decides how long it waits. */
   #leaveToOthers(lack: string): Outcome {
-    const { state } = this.#stored;
     const { connection, name } = this.#queue;
-    const problem = `a worker of ${name} has ${lack}`;
-    if (Date.now() < (state.unknownSince ??= Date.now()) + ROLLOUT_MS) {
-      connection.warnRarely(`${problem}, and leaves the job to others for ten minutes`);
-      return [
-        "nack",
-        {
-          count: false,
-          delayMs: SNOOZE_MS,
-          error: problem,
-          checkpoint: writeCheckpoint(this.#stored),
-        },
-      ];
-    }
-    if (this.#message.tag === TICK_TAG) return ["ack", {}];
-    delete state.unknownSince;
-    const error = `${problem}; deploy one, and redrive the job`;
-    return ["nack", { retry: false, error, checkpoint: writeCheckpoint(this.#stored) }];
+    const error = `a worker of ${name} has ${lack}`;
+    connection.warnRarely(`${error}, and leaves the job to others for ten minutes`);
+    return ["nack", { unknown: true, error }];
   }
 }
 
@@ -337,15 +320,6 @@ export class Delivery extends Job {
 export function outcomeOfStop({ reason, message }: Stopped): Outcome | undefined {
   if (reason === "shutdown") return undefined;
   return ["nack", reason === "cancelled" ? {} : { error: message }];
-}
-
-/** Asks once, and takes a job that it cannot read for lost. */
-async function whyLeaseEnded(queue: RemoteQueue, { id, attempt }: Job): Promise<Stopped["reason"]> {
-  // `queue.statuses` leaves out the history.
-  const job = (await queue.read({ ids: [id] }).catch(() => undefined))?.jobs[0];
-  if (job?.state === "cancelled") return "cancelled";
-  const own = job?.history?.filter((it) => it.attempt === attempt).at(-1);
-  return TIMED_OUT.test(own?.error ?? "") ? "timeout" : "lost";
 }
 
 /** Asks once, and takes a job that it cannot read for not cancelled. */

@@ -89,10 +89,22 @@ export class Stopped extends Error {
   }
 }
 
-export function fromFailure({ code, reason, message, retryable }: wire.Failure): WaybillError {
+/** The HTTP status of each rejection that a server has sent. */
+const statuses = new WeakMap<Rejected, number>();
+
+export function fromFailure(failure: wire.Failure): WaybillError {
+  const { code, status, reason, message, retryable } = failure;
   if (retryable) return new Unavailable(message, { cause: { code: reason ?? code } });
-  const advice = code === "UNKNOWN_CALL" ? "; this library needs a server newer than 0.3.0" : "";
-  return new Rejected(code, message + advice);
+  // An older server rejects the fields that it lacks, and only newer ones state a status.
+  if (status === undefined) return serverTooOld();
+  const rejected = new Rejected(code, message);
+  statuses.set(rejected, status);
+  return rejected;
+}
+
+export function serverTooOld(): Rejected {
+  const advice = "upgrade its brokers and sidecars first, or install the library of their release";
+  return new Rejected("SERVER_TOO_OLD", `the server is older than this library; ${advice}`);
 }
 
 export function fromResponse(status: number, body: string): WaybillError {
@@ -106,6 +118,7 @@ export function fromResponse(status: number, body: string): WaybillError {
   }
   return fromFailure({
     code: status === 413 ? "PAYLOAD_TOO_LARGE" : "UNEXPECTED_RESPONSE",
+    status,
     message: `status ${status} is not from Waybill's port for clients; check the endpoint`,
     retryable: status === 408 || status === 429 || status >= 500,
   });
@@ -126,7 +139,6 @@ export function isQueueMissing(error: unknown): boolean {
   return hasCode(error, "TOPIC_NOT_FOUND", "CONSUMER_GROUP_NOT_FOUND");
 }
 
-/** Returns whether the server has rejected a request for its content. */
-export function isInvalid(error: unknown): error is Rejected {
-  return error instanceof Rejected && /^BAD_REQUEST$|^ILLEGAL_|_TOO_LARGE$/.test(error.code);
+export function hasStatus(error: unknown, ...wanted: number[]): error is Rejected {
+  return error instanceof Rejected && wanted.includes(statuses.get(error) ?? 0);
 }

@@ -59,7 +59,7 @@ export class JobFunction<Args, Result> {
     const { remote } = this.queue;
     const origin = withDepth(currentTrace());
     message.properties = properties ? { ...properties, ...origin } : origin;
-    const { messageId, repeat } = await remote.sends.add(message).catch((cause: unknown) => {
+    const { messageId, tag } = await remote.sends.add(message).catch((cause: unknown) => {
       if (!(cause instanceof Unavailable && message.once)) throw cause;
       // The last try cannot speak for the earlier ones.
       const advice = `to repeat the send, give it the id ${message.messageId}`;
@@ -67,15 +67,9 @@ export class JobFunction<Args, Result> {
         cause,
       });
     });
-    if (repeat && isKeyed) {
-      const first = await remote.statuses.add(messageId, 0).catch(() => undefined);
-      if (first?.tag && first.tag !== this.name) {
-        const advice = `a queue's functions share them, so add a prefix such as "${this.name}/"`;
-        throw new Rejected(
-          "KEY_CONFLICT",
-          `a job of ${first.tag} has this id or unique key; ${advice}`,
-        );
-      }
+    if (isKeyed && tag && tag !== this.name) {
+      const advice = `a queue's functions share them, so add a prefix such as "${this.name}/"`;
+      throw new Rejected("KEY_CONFLICT", `a job of ${tag} has this id or unique key; ${advice}`);
     }
     return new Run(remote, messageId);
   }

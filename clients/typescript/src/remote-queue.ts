@@ -1,15 +1,18 @@
 import { Batcher } from "./batcher.js";
 import { type Connection, POLL_MS } from "./connection.js";
 import { Ends } from "./ends.js";
-import { fromFailure, hasCode, isQueueMissing, Unavailable } from "./errors.js";
+import { fromFailure, hasCode, isQueueMissing, serverTooOld, Unavailable } from "./errors.js";
 import type * as wire from "./wire.js";
 
+/** The least `apiLevel` of a server that has all the calls and fields in this library. */
+const API_LEVEL = 1;
 const LONG_WAIT_MS = 5000;
 const NEIGHBOURS_MAX = 100;
 /** A queue that sets none has that of its sidecar, which is this by default. */
 const JOB_TIMEOUT_MS = 3 * 3_600_000;
 
 interface Description {
+  apiLevel?: number;
   settings: { ordered?: boolean; retries?: number; jobTimeoutMs?: number };
   warnings?: string[];
 }
@@ -56,10 +59,12 @@ export class RemoteQueue {
   async create(signal?: AbortSignal): Promise<Description> {
     if (!this.#description) {
       const path = `/queues/${this.name}`;
-      this.#description = await this.connection.request<Description>(path, this.settings, {
+      const description = await this.connection.request<Description>(path, this.settings, {
         method: "PUT",
         signal,
       });
+      if ((description.apiLevel ?? 0) < API_LEVEL) throw serverTooOld();
+      this.#description = description;
       this.#settings = this.#description.settings;
       for (const warning of this.#description.warnings ?? []) this.connection.warnRarely(warning);
     }
@@ -146,7 +151,11 @@ export class RemoteQueue {
     await this.create();
     const path = `/topics/${this.name}/messages/batch`;
     try {
-      const { results } = await this.connection.request<Response>(path, { messages });
+      // With `partial`, one caller's malformed message does not fail those of the others.
+      const { results } = await this.connection.request<Response>(path, {
+        messages,
+        partial: true,
+      });
       const outages = new Map<string | undefined, wire.Failure>();
       return results.map((sent, index) => {
         const { error, warnings } = sent;

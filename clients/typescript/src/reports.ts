@@ -1,14 +1,15 @@
 import { Batcher } from "./batcher.js";
 import type { Connection } from "./connection.js";
-import { fromFailure, isInvalid, isQueueMissing } from "./errors.js";
+import { fromFailure, hasStatus, isQueueMissing, type Stopped } from "./errors.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
 /** The longest wait of an outcome for an earlier request. Its job's timeout runs meanwhile. */
 const OUTCOME_PATIENCE_MS = 500;
 
-/** The reports to one broker. Each yields whether it was accepted: false after the lease's end. */
-type Batchers = Record<"ack" | "nack" | "extend", Batcher<wire.Report, boolean>>;
+/** The reports to one broker. Each yields nothing, or else why the lease has ended. */
+type Batchers = Record<"ack" | "nack" | "extend", Batcher<wire.Report, Stop>>;
+type Stop = Stopped["reason"] | undefined;
 
 /** Returns a job's batchers. A slow broker must not hold up others, or their jobs would stall. */
 export type Reports = (message: wire.Received) => Batchers;
@@ -18,13 +19,12 @@ export type Outcome = ["ack" | "nack", Omit<wire.Report, "receiptHandle">];
 /** Returns batchers that work until the signal aborts. */
 export function newReports(connection: Connection, signal?: AbortSignal): Reports {
   const batcher = (path: string, patienceMs?: number) =>
-    new Batcher<wire.Report, boolean>(connection, {
+    new Batcher<wire.Report, Stop>(connection, {
       patienceMs,
       async submit(entries) {
-        const { results } = await connection.request<wire.Results>(path, { entries }, { signal });
-        return results.map(({ error }) =>
-          error && !isLeaseGone(error) ? fromFailure(error) : !error,
-        );
+        const body = { entries, partial: true };
+        const { results } = await connection.request<wire.Results>(path, body, { signal });
+        return results.map(({ error }) => error && readFailure(error));
       },
       size: ({ result = "", error = "", checkpoint = "" }) =>
         result.length + error.length + checkpoint.length,
@@ -42,8 +42,9 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
   };
 }
 
-function isLeaseGone(failure: wire.Failure): boolean {
-  return failure.code === "INVALID_RECEIPT_HANDLE" || isQueueMissing(failure);
+function readFailure(failure: wire.Failure): Stop | Error {
+  if (failure.status !== 409 && !isQueueMissing(failure)) return fromFailure(failure);
+  return (failure.reason as Stop) ?? "lost";
 }
 
 /** Reports an outcome until the server responds. An invalid one fails the job, not the worker. */
@@ -54,11 +55,11 @@ export async function settle(
   [verb, fields]: Outcome,
 ): Promise<void> {
   const { receiptHandle, tag, messageId, deliveryAttempt } = message;
-  let failure = fields.count === false ? undefined : fields.error;
+  let failure = fields.count === false || fields.unknown ? undefined : fields.error;
   try {
     await reports(message)[verb].add({ receiptHandle, ...fields }, Infinity);
   } catch (error) {
-    if (!isInvalid(error)) throw error;
+    if (!hasStatus(error, 400, 413)) throw error;
     failure = `the ${verb === "ack" ? "result" : "outcome"} cannot be stored: ${error.message}`;
     await reports(message).nack.add(
       { receiptHandle, error: failure, retry: verb === "nack" && fields.retry !== false },

@@ -2,6 +2,8 @@
 
 export interface Failure {
   code: string;
+  /** Only a server that is too old leaves it out. */
+  status?: number;
   message: string;
   reason?: string;
   retryable: boolean;
@@ -27,6 +29,7 @@ export interface Message {
 export interface Sent {
   messageId: string;
   repeat?: boolean;
+  tag?: string;
 }
 
 export type Properties = Record<string, string | undefined>;
@@ -56,6 +59,8 @@ export interface Report {
   error?: string;
   retry?: boolean;
   count?: boolean;
+  unknown?: boolean;
+  stuck?: boolean;
   delayMs?: number;
   checkpoint?: string;
   progress?: Progress;

@@ -155,12 +155,12 @@ describe("an error", { concurrency: 4 }, () => {
 describe("a rollout", { concurrency: 4 }, () => {
   const Old = z.strictObject({ user: z.number() });
 
-  it("leaves a job with a new argument to a newer worker, and in the end fails it", async (t) => {
+  it("leaves a job with a new argument to a newer worker", async (t) => {
     const scene = await Scene.open(t, server);
     scene.queue.job("erase", Old, () => "old");
     const newer = scene.sameQueue();
     const erase = newer.job("erase", Old.extend({ dry: z.boolean() }), (_, job) => job.attempt);
-    let stop = scene.work();
+    const stop = scene.work();
     const first = await erase.send({ user: 1, dry: true });
     await reaches(first, "snoozed");
     assert.match((await first.status()).error ?? "", /knows all arguments.*dry/);
@@ -168,12 +168,7 @@ describe("a rollout", { concurrency: 4 }, () => {
     await scene.act("retry");
     await newer.drain();
     assert.equal(await first.result(), 1);
-
-    const second = await erase.send({ user: 1, dry: true });
-    await scene.outlastRollout();
-    stop = scene.work();
-    assert.match((await failureOf(second)).error ?? "", /dry.*redrive/);
-    await stop();
+    assert.match(scene.requests("/nack")[0]?.body ?? "", /"unknown":true/);
   });
 
   it("fails at once in a test, and if the job itself passes the argument", async (t) => {

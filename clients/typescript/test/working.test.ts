@@ -249,7 +249,7 @@ describe("a worker", { concurrency: 4 }, () => {
     });
   }
 
-  it("leaves an unknown job to a newer worker, and in the end fails it", async (t) => {
+  it("leaves an unknown job to a newer worker", async (t) => {
     const scene = await Scene.open(t, server);
     const newer = scene.sameQueue();
     const novel = newer.job("novel", (_, job) => [job.attempt, job.checkpoint ?? "none"]);
@@ -259,10 +259,7 @@ describe("a worker", { concurrency: 4 }, () => {
     await scene.act("retry");
     await newer.drain();
     assert.deepEqual(await first.result(), [1, "none"]);
-    const second = await novel.send();
-    await scene.outlastRollout();
-    scene.work();
-    assert.match((await failureOf(second)).error ?? "", /no handler for "novel"/);
+    assert.match(scene.requests("/nack")[0]?.body ?? "", /"unknown":true/);
   });
 
   it("explains a job without a tag", async (t) => {

@@ -5,10 +5,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
 use waybill_ops::budget::{MEMORY, Purpose, SMALL_BYTES};
-use waybill_protocol::internal::jobs::{HandleReport, HandleReports, SEEN, StatusesQuery};
+use waybill_protocol::internal::jobs::{
+    HandleAnswer, HandleAnswers, HandleReport, HandleReports, SEEN, StatusesQuery,
+};
+use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::job::{
-    JobName, JobOutcome, JobRecord, JobStatus, ReportAnswer, ReportAnswers, WITH_MESSAGE,
-    status_request,
+    JobName, JobOutcome, JobRecord, JobStatus, WITH_MESSAGE, status_request,
 };
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -56,6 +58,14 @@ pub(crate) struct JobAnswer {
     dropped_ms: Option<i64>,
 }
 
+/// The rejection of one report.
+#[derive(Clone)]
+pub(crate) struct RejectedReport {
+    pub(crate) error: BackendError,
+    /// Why the worker has lost the job, if its broker says so.
+    pub(crate) stop: Option<StopReason>,
+}
+
 impl MessageService {
     /// Sends reports to their broker in one request, and returns an answer for each.
     pub(crate) async fn report_jobs(
@@ -63,7 +73,7 @@ impl MessageService {
         broker: &str,
         (group, topic): (&str, &str),
         batch: &HandleReports,
-    ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
+    ) -> Result<Vec<Result<HandleAnswer, RejectedReport>>, BackendError> {
         let subject = Subject { topic, group, by_handle: true };
         if batch.entries.iter().any(snoozes_with_progress) {
             // A broker without this request would drop the progress, and let the job expire.
@@ -74,7 +84,7 @@ impl MessageService {
                 others.entries.retain(|entry| !snoozes_with_progress(entry));
                 let mut answers = self.send_reports(broker, subject, &others).await?.into_iter();
                 let answer = |entry: &HandleReport| match snoozes_with_progress(entry) {
-                    true => Some(Err(error.clone())),
+                    true => Some(Err(RejectedReport { error: error.clone(), stop: None })),
                     false => answers.next(),
                 };
                 return Ok(batch.entries.iter().filter_map(answer).collect());
@@ -88,7 +98,7 @@ impl MessageService {
         broker: &str,
         subject: Subject<'_>,
         batch: &HandleReports,
-    ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
+    ) -> Result<Vec<Result<HandleAnswer, RejectedReport>>, BackendError> {
         let Subject { group, topic, .. } = subject;
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
         request.ext.set("consumerGroup", group);
@@ -109,13 +119,16 @@ impl MessageService {
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, subject));
         }
-        let answers = ReportAnswers::from_json(&answer.body).map_err(unreadable)?.entries;
+        let answers = HandleAnswers::from_json(&answer.body).map_err(unreadable)?.entries;
         if answers.len() != batch.entries.len() {
             return Err(BackendError::unanswered_entry());
         }
-        let convert = |answer: ReportAnswer| match answer.code {
+        let convert = |answer: HandleAnswer| match answer.code {
             response::SUCCESS => Ok(answer),
-            code => Err(from_response(&Command::response(code, answer.remark), subject)),
+            code => Err(RejectedReport {
+                error: from_response(&Command::response(code, answer.remark), subject),
+                stop: answer.stop,
+            }),
         };
         Ok(answers.into_iter().map(convert).collect())
     }

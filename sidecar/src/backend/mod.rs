@@ -42,7 +42,7 @@ pub use self::error::BackendError;
 pub(crate) use self::job_count::{JobCount, Jobs};
 pub(crate) use self::job_queues::QueueSurvey;
 pub(crate) use self::job_sets::TopicBrokers;
-pub(crate) use self::jobs::{FoundJobs, JobQuery};
+pub(crate) use self::jobs::{FoundJobs, JobQuery, RejectedReport};
 pub use self::local::LocalTransport;
 pub use self::metrics::BackendMetrics;
 pub use self::remote::{remote_options, tls_provider};

@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use waybill_protocol::internal::repeats::TaggedReceipt;
 use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::Opening;
 use waybill_protocol::remoting::turns::BrokerLeases;
-use waybill_protocol::{deduplication::Receipt, handle::ReceiptHandle, message::StoredMessage};
+use waybill_protocol::{handle::ReceiptHandle, message::StoredMessage};
 use waybill_schedule::Shortfall;
 
 use crate::receipts::Holder;
@@ -81,7 +82,7 @@ pub struct SendResult {
 #[derive(Clone, Debug)]
 pub struct SendReceipt {
     /// The answer to the first send of the message, which may be this one.
-    pub first: Receipt,
+    pub first: TaggedReceipt,
     /// Whether the broker reported that it did not store the message again.
     pub is_repeat: bool,
 }

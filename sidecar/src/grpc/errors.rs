@@ -92,7 +92,7 @@ impl Problem {
 
             Self::Defect => Code::InternalServerError,
             Self::NotImplemented(_) => Code::NotImplemented,
-            Self::Backend(error) => backend_code(error),
+            Self::Backend(error) | Self::Stopped(error, _) => backend_code(error),
         }
     }
 

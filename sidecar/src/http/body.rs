@@ -168,7 +168,7 @@ fn has_too_many_values(text: &[u8]) -> bool {
     containers > CONTAINERS_MAX || values > VALUES_MAX
 }
 
-pub(super) fn explain(error: &serde_json::Error) -> Failure {
+pub(super) fn explain(error: &impl std::fmt::Display) -> Failure {
     let text = error.to_string();
     if let Some((name, expected)) =
         text.strip_prefix("unknown field `").and_then(|rest| rest.rsplit_once("`, expected"))

@@ -87,7 +87,8 @@ impl Failure {
     pub(super) fn into_detail(self) -> ErrorDetail {
         let retryable = self.is_retryable();
         let reason = self.reason.map(str::to_owned);
-        ErrorDetail { code: self.code.to_owned(), reason, message: self.message, retryable }
+        let status = self.status.as_u16();
+        ErrorDetail { code: self.code.to_owned(), status, reason, message: self.message, retryable }
     }
 
     fn is_retryable(&self) -> bool {
@@ -141,19 +142,22 @@ impl From<Problem> for Failure {
             }
             _ => "",
         };
-        let is_full = matches!(problem, Problem::Backend(BackendError::TopicFull(_)));
+        let reason = match problem {
+            Problem::Backend(BackendError::TopicFull(_)) => Some("QUEUE_FULL"),
+            Problem::Stopped(_, reason) => Some(reason.word()),
+            _ => None,
+        };
         let code = problem.code().as_str_name();
         let failure = Self::new(status_of(&problem), code, format!("{problem}{advice}"));
-        Self { reason: is_full.then_some("QUEUE_FULL"), ..failure }
+        Self { reason, ..failure }
     }
 }
 
 /// RocketMQ's codes are an HTTP status times 100, which misleads in the cases named here.
 fn status_of(problem: &Problem) -> StatusCode {
     match problem {
-        Problem::Backend(BackendError::InvalidReceiptHandle(_) | BackendError::TooLate(_)) => {
-            StatusCode::CONFLICT
-        }
+        Problem::Backend(BackendError::InvalidReceiptHandle(_) | BackendError::TooLate(_))
+        | Problem::Stopped(..) => StatusCode::CONFLICT,
         Problem::Backend(BackendError::Timeout) => StatusCode::GATEWAY_TIMEOUT,
         Problem::Backend(BackendError::Busy(_)) => StatusCode::TOO_MANY_REQUESTS,
         Problem::Backend(error) if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,

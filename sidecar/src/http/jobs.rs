@@ -98,6 +98,7 @@ pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
     Job {
         state: status.state,
         snoozed: snoozed.then_some(true),
+        unknown_since: job.unknown_since,
         cause,
         history: (!history.is_empty()).then(|| history.into_iter().map(attempt).collect()),
         key_held_by: Some(key_held_by).filter(|groups| !groups.is_empty()),

@@ -3,38 +3,45 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use waybill_protocol::internal::jobs::NackCause;
 use waybill_protocol::job::{DeliveryToken, JobOutcome, Progress, Report};
 
-use super::body::{parse_leniently, signed, text_or_base64};
+use super::body::{explain, parse_leniently, signed, text_or_base64};
 use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR};
 use super::errors::{Failure, Reply, json};
 use super::receive::handle_text;
 use super::routes::{Operation, decode};
 use super::wire::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Lenient, Nack};
 use crate::limits;
-use crate::messaging::Problem;
+use crate::messaging::{Problem, WorkerReport};
 
 const RENEWED: &str = "invisibleMs has no effect: the server renews the leases of a session";
+/// The time for which a job waits after a worker has not known it.
+const UNKNOWN_DELAY_MS: i64 = 10_000;
 
 type LeaseResult = Result<LeaseAnswer, Failure>;
 
 /// A request about one delivery.
-pub(super) trait LeaseRequest: Lenient {
+pub(super) trait LeaseRequest: Lenient + Default {
     /// Returns its receipt handle and what it says.
-    fn split(self) -> Result<(Option<String>, Report), Failure>;
+    fn split(self) -> Result<(Option<String>, WorkerReport), Failure>;
 }
 
 impl LeaseRequest for Ack {
-    fn split(self) -> Result<(Option<String>, Report), Failure> {
+    fn split(self) -> Result<(Option<String>, WorkerReport), Failure> {
         let result = text_or_base64("result", self.result, self.result_base64)?;
-        Ok((self.receipt_handle, Report { result, ..JobOutcome::Succeed.into() }))
+        Ok((self.receipt_handle, Report { result, ..JobOutcome::Succeed.into() }.into()))
     }
 }
 
 impl LeaseRequest for Nack {
-    fn split(self) -> Result<(Option<String>, Report), Failure> {
+    fn split(self) -> Result<(Option<String>, WorkerReport), Failure> {
         let delay_ms = signed("delayMs", self.delay_ms)?;
+        let cause = nack_cause(&self)?;
         let outcome = match (self.retry.unwrap_or(true), self.count.unwrap_or(true)) {
+            _ if cause == NackCause::Unknown => {
+                JobOutcome::Snooze { delay_ms: delay_ms.or(Some(UNKNOWN_DELAY_MS)) }
+            }
             (true, true) => JobOutcome::Retry { delay_ms },
             (true, false) => JobOutcome::Snooze { delay_ms },
             (false, true) if delay_ms.is_none() => JobOutcome::Fail,
@@ -47,12 +54,32 @@ impl LeaseRequest for Nack {
         }
         let progress = self.progress.map(Progress::from);
         let Self { error, checkpoint, .. } = self;
-        Ok((self.receipt_handle, Report { outcome, error, checkpoint, progress, result }))
+        let report = Report { outcome, error, checkpoint, progress, result };
+        Ok((self.receipt_handle, WorkerReport { report, cause }))
+    }
+}
+
+fn nack_cause(nack: &Nack) -> Result<NackCause, Failure> {
+    let (name, cause) = match (nack.unknown == Some(true), nack.stuck == Some(true)) {
+        (false, false) => return Ok(NackCause::Plain),
+        (true, false) => ("unknown", NackCause::Unknown),
+        (false, true) => ("stuck", NackCause::Stuck),
+        (true, true) => return Err(Failure::both("unknown", "stuck")),
+    };
+    // The cause decides on the outcome.
+    let others = [
+        ("retry", nack.retry.is_some()),
+        ("count", nack.count.is_some()),
+        ("progress", nack.progress.is_some()),
+    ];
+    match others.into_iter().find(|(_, is_given)| *is_given) {
+        Some((other, _)) => Err(Failure::both(name, other)),
+        None => Ok(cause),
     }
 }
 
 impl LeaseRequest for Extend {
-    fn split(self) -> Result<(Option<String>, Report), Failure> {
+    fn split(self) -> Result<(Option<String>, WorkerReport), Failure> {
         let Self { receipt_handle, invisible_ms, checkpoint, progress } = self;
         let outcome = match signed("invisibleMs", invisible_ms)? {
             Some(invisible_ms) => JobOutcome::Extend { invisible_ms },
@@ -60,7 +87,7 @@ impl LeaseRequest for Extend {
             None => return Err(Failure::invalid("give invisibleMs, checkpoint or progress")),
         };
         let progress = progress.map(Progress::from);
-        Ok((receipt_handle, Report { checkpoint, progress, ..outcome.into() }))
+        Ok((receipt_handle, Report { checkpoint, progress, ..outcome.into() }.into()))
     }
 }
 
@@ -78,22 +105,29 @@ pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
     Ok(json(&result.ok_or(Problem::Defect)??))
 }
 
-fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<(String, Report)>, Failure> {
-    let Entries::<T> { entries } = parse_leniently(body)?;
+/// A receipt handle with its report, or the failure of a malformed entry.
+type Entry = Result<(String, WorkerReport), Failure>;
+
+fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<Entry>, Failure> {
+    let Entries::<T> { entries, partial, malformed } = parse_leniently(body)?;
     if entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries.into());
     }
     let mut reports = Vec::with_capacity(entries.len());
     for (index, entry) in entries.into_iter().enumerate() {
-        let failure = match entry.split() {
-            Ok((Some(handle), report)) => {
-                reports.push((handle, report));
+        let failure = match (malformed.get(&index), entry.split()) {
+            (Some(error), _) => explain(error),
+            (None, Ok((Some(handle), report))) => {
+                reports.push(Ok((handle, report)));
                 continue;
             }
-            Ok((None, _)) => Failure::invalid("receiptHandle is missing"),
-            Err(failure) => failure,
+            (None, Ok((None, _))) => Failure::invalid("receiptHandle is missing"),
+            (None, Err(failure)) => failure,
         };
-        return Err(failure.in_entry("entries", index));
+        if partial != Some(true) {
+            return Err(failure.in_entry("entries", index));
+        }
+        reports.push(Err(failure));
     }
     Ok(reports)
 }
@@ -102,14 +136,21 @@ fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<(String, Report)>, Fail
 #[derive(Default)]
 struct WorkerShare {
     indexes: Vec<usize>,
-    reports: Vec<(DeliveryToken, Report)>,
+    reports: Vec<(DeliveryToken, WorkerReport)>,
 }
 
-async fn list(call: &Call<'_>, mut entries: Vec<(String, Report)>) -> Reply {
+async fn list(call: &Call<'_>, mut entries: Vec<Entry>) -> Reply {
     let mut results = Vec::with_capacity(entries.len());
     let mut shares: BTreeMap<Option<&str>, WorkerShare> = BTreeMap::new();
     let mut capacity = entries.len();
-    for (index, (handle, report)) in entries.iter_mut().enumerate() {
+    for (index, entry) in entries.iter_mut().enumerate() {
+        let (handle, report) = match entry {
+            Ok((handle, report)) => (handle, report),
+            Err(failure) => {
+                results.push((index, Err(failure.clone())));
+                continue;
+            }
+        };
         match read_handle(handle) {
             Ok((token, worker)) => {
                 let share = shares.entry(worker).or_default();
@@ -153,14 +194,14 @@ fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
 async fn report_as(
     call: &Call<'_>,
     worker: Option<&str>,
-    mut reports: Vec<(DeliveryToken, Report)>,
+    mut reports: Vec<(DeliveryToken, WorkerReport)>,
 ) -> Result<Vec<LeaseResult>, Failure> {
     let goes_on = call.target.route.operation == Operation::Extend;
     let mut answers = Vec::with_capacity(reports.len());
     let caller = call.holder(worker)?;
     let is_session = worker.is_some_and(|name| name.starts_with(SESSION_MARK));
     let mut ignored = Vec::new();
-    for (index, (_, report)) in reports.iter_mut().enumerate() {
+    for (index, (_, WorkerReport { report, .. })) in reports.iter_mut().enumerate() {
         // A length of the worker's own would end the renewal.
         if is_session && matches!(report.outcome, JobOutcome::Extend { .. }) {
             report.outcome = JobOutcome::Continue;

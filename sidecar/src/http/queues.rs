@@ -11,7 +11,7 @@ use super::body::parse;
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::routes::{Operation, decode};
-use super::wire::{OpenedQueue, Queue, QueueSettings, SettingDifference};
+use super::wire::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
 use crate::messaging::job_queues::{OpenQueue, QueueError};
 
 /// With the value `true`, a send or receive is for a job queue, and never creates a plain topic.
@@ -44,6 +44,7 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     };
     Ok(json(&OpenedQueue {
         name: decode(call.target.topic)?.into_owned(),
+        api_level: API_LEVEL,
         created: is_new,
         paused: !group.consume_enable,
         settings: QueueSettings(Settings::of(&group)),

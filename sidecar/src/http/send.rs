@@ -10,6 +10,7 @@ use super::errors::{Failure, Reply, json};
 use super::message_ids::MessageIds;
 use super::new_job::NewJob;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
+use crate::limits;
 use crate::messaging::new_message::TRACESTATE_BYTES_MAX;
 use crate::messaging::{IGNORED_DEADLINE, Problem, SentMessage, rules};
 
@@ -105,13 +106,27 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let topic = call.topic()?;
     // Each message gets a copy of the name.
     rules::topic(&topic)?;
-    let Messages { messages } = parse_leniently(&call.body)?;
+    let Messages { messages, partial, malformed } = parse_leniently(&call.body)?;
+    if partial == Some(true) && messages.len() > limits::ACK_ENTRIES {
+        return Err(Problem::TooManyEntries.into());
+    }
+    let mut rejected = Vec::new();
     let mut converted = Vec::with_capacity(messages.len());
     let mut options = Vec::with_capacity(messages.len());
     let now_ms = call.core.clock.now_ms();
     for (index, message) in messages.into_iter().enumerate() {
-        let job = convert(call, ids, now_ms, topic.clone(), message);
-        let job = job.map_err(|failure| failure.in_entry("messages", index))?;
+        let job = match malformed.get(&index) {
+            Some(error) => Err(explain(error)),
+            None => convert(call, ids, now_ms, topic.clone(), message),
+        };
+        let job = match job {
+            Ok(job) => job,
+            Err(failure) if partial == Some(true) => {
+                rejected.push((index, failure));
+                continue;
+            }
+            Err(failure) => return Err(failure.in_entry("messages", index)),
+        };
         options.push(Options::of(&job));
         converted.push(job.message);
     }
@@ -120,7 +135,11 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let ignored = Options::ignored(call, &topic, &options).await;
     let results =
         sent.into_iter().zip(options).map(|(sent, it)| answer(sent, it.warnings(ignored)));
-    Ok(json(&SendAnswers { results: results.collect() }))
+    let mut results: Vec<_> = results.collect();
+    for (index, failure) in rejected {
+        results.insert(index.min(results.len()), failed(failure));
+    }
+    Ok(json(&SendAnswers { results }))
 }
 
 fn convert(
@@ -153,14 +172,16 @@ fn answer(result: Result<SentMessage, Problem>, warnings: Vec<String>) -> SendAn
         Ok(sent) => SendAnswer {
             message_id: Some(sent.message_id),
             repeat: sent.is_repeat.then_some(true),
+            tag: sent.first_tag,
             unchecked: sent.is_unchecked.then_some(true),
             recall_handle: sent.recall_handle,
             warnings: (!warnings.is_empty()).then_some(warnings),
             error: None,
         },
-        Err(problem) => SendAnswer {
-            error: Some(Failure::from(problem).into_detail()),
-            ..SendAnswer::default()
-        },
+        Err(problem) => failed(problem.into()),
     }
+}
+
+fn failed(failure: Failure) -> SendAnswer {
+    SendAnswer { error: Some(failure.into_detail()), ..SendAnswer::default() }
 }

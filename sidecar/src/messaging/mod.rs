@@ -60,7 +60,7 @@ use self::receive::BacklogTable;
 pub use self::receive::{Delivery, LeaseSource, Receive, ReceivePermit};
 pub(crate) use self::receive::{PopRelay, RelayTerms, RelayedReceive, max_attempts};
 use self::refusals::RefusalTimes;
-pub use self::report::Reported;
+pub use self::report::{Reported, WorkerReport};
 use self::resets::StreamResets;
 pub use self::send::SentMessage;
 pub use self::send_options::IGNORED_DEADLINE;

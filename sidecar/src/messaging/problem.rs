@@ -1,5 +1,6 @@
 //! Every failure of a call. Its text reaches the client unchanged; each adapter chooses a code.
 
+use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::job::ReportError;
 use waybill_protocol::{lite::InvalidName, message::MAX_PROPERTIES, names::NameError};
@@ -203,6 +204,9 @@ pub enum Problem {
     NotImplemented(&'static str),
     #[error("{0}")]
     Backend(#[from] BackendError),
+    /// A report is too late, and its worker should stop the job for this reason.
+    #[error("{0}")]
+    Stopped(BackendError, StopReason),
 }
 
 /// The kind of resource that a name refers to.

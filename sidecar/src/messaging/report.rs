@@ -7,19 +7,32 @@ use std::future::ready;
 
 use futures::future::join_all;
 use waybill_protocol::handle::ReceiptHandle;
-use waybill_protocol::internal::jobs::{HandleReport, HandleReports};
+use waybill_protocol::internal::jobs::{HandleAnswer, HandleReport, HandleReports, NackCause};
 use waybill_protocol::internal::sessions::is_session;
-use waybill_protocol::job::{
-    DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, shorten_error,
-};
+use waybill_protocol::job::{DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, shorten_error};
 
 use super::{
     AttemptCount, Caller, LeaseUpdate, Messaging, Outcome, Problem, RetryDelay, Subscription, rules,
 };
-use crate::backend::{BackendError, LeaseRef, LeaseResult};
+use crate::backend::{BackendError, LeaseRef, LeaseResult, RejectedReport};
 use crate::batching::Cause;
 use crate::limits;
 use crate::receipts::Holder;
+
+/// What a worker says about a delivery.
+#[derive(Debug, Default)]
+pub struct WorkerReport {
+    /// The outcome, with facts about the job.
+    pub report: Report,
+    /// The cause of a nack.
+    pub cause: NackCause,
+}
+
+impl From<Report> for WorkerReport {
+    fn from(report: Report) -> Self {
+        Self { report, cause: NackCause::Plain }
+    }
+}
 
 /// A report that has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +63,7 @@ impl Messaging {
     pub async fn report(
         &self,
         caller: &Caller,
-        reports: Vec<(DeliveryToken, Report)>,
+        reports: Vec<(DeliveryToken, WorkerReport)>,
     ) -> Result<Vec<ReportResult>, Problem> {
         let _permit = caller.admit_lease_call()?;
         self.record_activity(caller)?;
@@ -103,7 +116,7 @@ impl Messaging {
     fn report_entry(
         &self,
         token: &DeliveryToken,
-        mut report: Report,
+        WorkerReport { mut report, cause }: WorkerReport,
     ) -> Result<HandleReport, Problem> {
         report.check()?;
         if let Some(ms) = report.outcome.duration_ms() {
@@ -116,7 +129,7 @@ impl Messaging {
             return Err(Problem::HandleMalformed("it names no delivery".to_owned()));
         };
         let handle_ms = Some(handle.invisible_time);
-        Ok(HandleReport { queue_id, offset, pop_time: handle.pop_time, handle_ms, report })
+        Ok(HandleReport { queue_id, offset, pop_time: handle.pop_time, handle_ms, report, cause })
     }
 
     async fn report_in_order(
@@ -191,7 +204,7 @@ impl Messaging {
         holder: Holder<'_>,
         mut token: DeliveryToken,
         outcome: JobOutcome,
-        answer: Result<ReportAnswer, BackendError>,
+        answer: Result<HandleAnswer, RejectedReport>,
         ended: &mut Vec<(ReceiptHandle, LeaseResult)>,
     ) -> ReportResult {
         let before = token.handle.clone();
@@ -201,8 +214,10 @@ impl Messaging {
                     answer.invisible_time.unwrap_or(before.invisible_time);
                 Ok(token.handle.clone())
             }
-            Err(lost @ BackendError::InvalidReceiptHandle(_)) => Err(lost.clone()),
-            Err(error) => return Err(error.clone().into()),
+            Err(RejectedReport { error: lost @ BackendError::InvalidReceiptHandle(_), .. }) => {
+                Err(lost.clone())
+            }
+            Err(rejected) => return Err(rejected.error.clone().into()),
         };
         let ms = outcome.duration_ms().unwrap_or(0);
         let update = match outcome {
@@ -222,7 +237,13 @@ impl Messaging {
         } else if let Some(update) = update {
             self.settle_leases(holder, vec![before], update, |_| ready(vec![result])).await;
         }
-        Ok(Reported { token, invisible_until_ms: answer?.until })
+        match answer {
+            Ok(answer) => Ok(Reported { token, invisible_until_ms: answer.until }),
+            Err(RejectedReport { error, stop: Some(reason) }) => {
+                Err(Problem::Stopped(error, reason))
+            }
+            Err(RejectedReport { error, stop: None }) => Err(error.into()),
+        }
     }
 
     /// Says a report in RocketMQ's requests, if they can say it.

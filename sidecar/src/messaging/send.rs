@@ -22,6 +22,8 @@ pub struct SentMessage {
     pub offset: i64,
     /// It repeats an earlier message, and was not stored again.
     pub is_repeat: bool,
+    /// For a repeat, the tag of the first message.
+    pub first_tag: Option<String>,
     /// It was stored although a broker that may have its key could not be asked.
     pub is_unchecked: bool,
     /// The id that ends the transaction of a half message.
@@ -217,19 +219,24 @@ fn sent_message(
     }
     let mut message_id = std::mem::take(&mut message.message_id);
     let mut is_repeat = false;
+    let mut first_tag = None;
     let mut offset = result.queue_offset.saturating_add(i64::try_from(at).unwrap_or(i64::MAX));
     if let Some(receipt) = result.receipts.get(at) {
-        let first = &receipt.first;
+        let first = &receipt.first.receipt;
         (is_repeat, offset) = (receipt.is_repeat, first.queue_offset);
         if !first.message_id.is_empty() && first.message_id != message_id {
             is_repeat = true;
             message_id.clone_from(&first.message_id);
+        }
+        if is_repeat {
+            first_tag.clone_from(&receipt.first.tag);
         }
     }
     Ok(SentMessage {
         message_id,
         offset,
         is_repeat,
+        first_tag,
         is_unchecked: result.is_unchecked && !is_repeat,
         transaction_id: if message.is_half { transaction_id(result, &message.topic) } else { None },
         recall_handle: result.recall_handle.clone(),

@@ -193,7 +193,7 @@ def test_tasks_that_cannot_begin_take_no_slot(site, server):
     assert get(site.app.AsyncResult(foreign["messageId"])) == 3
     site.noted("of noisy", 8)
     assert site.notes("of ").index("quiet") < 5 and site.count("hourly") == 1
-    assert "unknownSince" in server.reaches(unknown, "retrying")["checkpoint"]
+    assert "unknownSince" in server.reaches(unknown, "retrying")
     assert "SystemExit" in server.reaches(leaving, "retrying")["error"]
     assert "ContentDisallowed" in error_of(forbidden)
     assert "not a valid message" in server.reaches(site.app.AsyncResult("junk"), "failed")["error"]

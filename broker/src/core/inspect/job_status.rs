@@ -262,6 +262,9 @@ impl Inspector {
             None => {}
         }
         record.history = note.attempts();
+        if record.status.state != JobState::Running {
+            record.unknown_since = note.unknown_since;
+        }
         Ok(record)
     }
 

@@ -2,6 +2,7 @@
 
 use waybill_protocol::deduplication::Receipt;
 use waybill_protocol::internal::job_queue::is_queue_topic;
+use waybill_protocol::internal::repeats::TaggedReceipt;
 use waybill_protocol::job::results;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::dlq_topic;
@@ -15,6 +16,16 @@ use crate::rows::topic::TopicInfo;
 /// The newest messages with one id that are examined. All topics share the index of ids.
 const CANDIDATES_MAX: usize = 4_096;
 
+/// The properties in which a message has the id and the tag of its job.
+#[derive(Clone, Copy)]
+struct JobProperties {
+    id: &'static str,
+    tag: &'static str,
+}
+
+const OF_JOB: JobProperties = JobProperties { id: properties::UNIQ_KEY, tag: properties::TAGS };
+const OF_RESULT: JobProperties = JobProperties { id: results::JOB_ID, tag: results::JOB_TAG };
+
 impl Inspector {
     /// Returns for each id the receipt of a message of the topic that has it, in any state.
     ///
@@ -23,7 +34,7 @@ impl Inspector {
         &self,
         topic: &TopicInfo,
         ids: &[&str],
-    ) -> Result<Vec<Option<Receipt>>, BrokerError> {
+    ) -> Result<Vec<Option<TaggedReceipt>>, BrokerError> {
         if !self.state.store.is_indexed(Some(topic.id)) {
             return Err(BrokerError::Busy("older messages are still being indexed, retry".into()));
         }
@@ -36,11 +47,11 @@ impl Inspector {
         let topics = [topic.id, letters.unwrap_or(topic.id)];
         let mut receipts = Vec::with_capacity(ids.len());
         for id in ids {
-            let mut found = self.sent_id(Lookup::Id(id), &topics, properties::UNIQ_KEY, id).await?;
+            let mut found = self.sent_id(Lookup::Id(id), &topics, OF_JOB, id).await?;
             if let Some(ends) = ends.filter(|_| found.is_none()) {
                 let key = key_of_id(id);
                 let lookup = Lookup::Key { topic: ends, key: &key };
-                found = self.sent_id(lookup, &[ends], results::JOB_ID, id).await?;
+                found = self.sent_id(lookup, &[ends], OF_RESULT, id).await?;
             }
             receipts.push(found);
             tokio::task::coop::consume_budget().await;
@@ -52,22 +63,24 @@ impl Inspector {
         &self,
         lookup: Lookup<'_>,
         topics: &[u32],
-        property: &str,
+        names: JobProperties,
         id: &str,
-    ) -> Result<Option<Receipt>, BrokerError> {
+    ) -> Result<Option<TaggedReceipt>, BrokerError> {
         for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
             let Some(mut payload) = self.state.search_body(position, &mut 0).await? else {
                 continue;
             };
             if let Ok(message) = StoredMessage::decode(&mut payload)
-                && properties::get(&message.properties, property) == Some(id)
+                && properties::get(&message.properties, names.id) == Some(id)
                 && let Some(location) = self.state.store.locate(position)?
                 && topics.contains(&location.queue().topic)
             {
                 let receipt = self.append.receipt(&message, position, location)?;
                 // Knowing an id must not be enough to recall another user's message.
                 let message_id = id.to_owned();
-                return Ok(Some(Receipt { message_id, recall_handle: None, ..receipt }));
+                let receipt = Receipt { message_id, recall_handle: None, ..receipt };
+                let tag = properties::get(&message.properties, names.tag).map(str::to_owned);
+                return Ok(Some(TaggedReceipt { receipt, tag }));
             }
         }
         Ok(None)

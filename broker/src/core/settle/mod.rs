@@ -6,6 +6,7 @@
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
 //! - `late_outcomes`: requests about a job that has ended, whose success may withdraw a dead letter
+//! - `causes`: jobs that no worker knows, or that keep getting stuck
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `slow_pops`: leases whose first write is slow
 //! - `write_watch`: the time that writes take
@@ -18,6 +19,7 @@ mod ack;
 mod adoption;
 pub(crate) mod apply;
 mod attempts;
+mod causes;
 mod comeback;
 pub(crate) mod dead_letters;
 pub(crate) mod ends;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use waybill_protocol::internal::jobs::NackCause;
 use waybill_protocol::job::Report;
 
 use crate::core::ends::{Job, Obstacle, Refusal, Verdict};
@@ -48,11 +49,12 @@ pub struct WorkerReport {
     pub(crate) report: Report,
     /// The most that the worker can have chosen as the length of its lease, if that is known.
     pub(crate) handle_ms: Option<i64>,
+    pub(crate) cause: NackCause,
 }
 
 impl WorkerReport {
     pub(crate) fn new(delivery: DeliveryRef, report: Report) -> Self {
-        Self { delivery, report, handle_ms: None }
+        Self { delivery, report, handle_ms: None, cause: NackCause::Plain }
     }
 }
 
@@ -63,6 +65,7 @@ pub(in crate::core) struct Statement<'a> {
     /// The job's message, if a dead letter or a result needs it.
     pub(super) message: Option<Match>,
     pub(super) handle_ms: Option<i64>,
+    pub(super) cause: NackCause,
 }
 
 /// The effect of a request on one lease.

@@ -48,7 +48,7 @@ impl Settler {
         let needed = reports.iter().filter(|it| needs_message(&of, &it.report));
         let jobs = needed.map(|it| (it.delivery.queue, it.delivery.offset)).collect();
         let mut at_hand = self.state.neighbouring_messages(of.topic, jobs);
-        for WorkerReport { delivery, report, handle_ms } in reports {
+        for WorkerReport { delivery, report, handle_ms, cause } in reports {
             let message = at_hand.remove(&(delivery.queue, delivery.offset));
             if let Err(error) = self.check_report(&of, report) {
                 results.push(Err(error));
@@ -83,7 +83,13 @@ impl Settler {
             }
             copied += copies;
             bytes += size;
-            part.push(Statement { delivery: *delivery, report, message, handle_ms: *handle_ms });
+            part.push(Statement {
+                delivery: *delivery,
+                report,
+                message,
+                handle_ms: *handle_ms,
+                cause: *cause,
+            });
             results.push(Ok(Effect::Unknown));
         }
         effects.extend(self.report_at_once(&of, &part).await?);

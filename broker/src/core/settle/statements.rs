@@ -2,6 +2,7 @@
 //!
 //! Each request of a worker is judged once, and then carried out without further doubt.
 
+use waybill_protocol::internal::jobs::NackCause;
 use waybill_protocol::job::{JobOutcome, JobState, Report};
 use waybill_protocol::remoting::ChangedBy;
 
@@ -9,7 +10,9 @@ use super::apply::Edit;
 use super::dead_letters::DeadLetter;
 use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
-use crate::core::ends::{Job, LetterCause, NewEnd, Request, Verdict, judge};
+use crate::core::ends::{
+    Job, LetterCause, NewEnd, Obstacle, Refusal, Request, Verdict, judge, stop_reason,
+};
 use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::journal::EndCause;
 use crate::core::state::positions::Match;
@@ -27,7 +30,12 @@ impl Edit<'_> {
     }
 
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
-        let Statement { delivery, report, ref message, handle_ms } = *statement;
+        let Statement { delivery, report, ref message, handle_ms, cause } = *statement;
+        if cause == NackCause::Stuck
+            && let Some(effect) = self.record_stuck(statement)
+        {
+            return effect;
+        }
         let lease = match self.lease_for(delivery, Request::Report(report.outcome)) {
             Ok(lease) => lease,
             Err(answer) => return answer,
@@ -50,10 +58,18 @@ impl Edit<'_> {
             _ => self.go_on(delivery, &lease, report, handle_ms),
         };
         if matches!(effect, Effect::Ended | Effect::Changed { .. }) {
-            self.note(delivery, &lease, report);
+            self.note(delivery, &lease, report, cause);
             self.group_topic.notes.announce_change((delivery.queue, delivery.offset));
         }
-        effect
+        if effect == Effect::Expired { self.explain_expiry(delivery) } else { effect }
+    }
+
+    /// Tells a worker why its lease cannot be changed any more, as after a stall.
+    #[cold]
+    fn explain_expiry(&self, delivery: DeliveryRef) -> Effect {
+        let store = &self.settler.state.store;
+        let facts = self.group_topic.notes.delivery_facts(store, self.ledger, delivery);
+        Effect::TooLate(Refusal { obstacle: Obstacle::EndOfDelivery, reason: stop_reason(&facts) })
     }
 
     /// Applies RocketMQ's ack of a job that may have a note.
@@ -334,7 +350,7 @@ impl Edit<'_> {
     }
 
     /// Stores the facts of a report that has taken effect.
-    fn note(&mut self, delivery: DeliveryRef, lease: &Lease, report: &Report) {
+    fn note(&mut self, delivery: DeliveryRef, lease: &Lease, report: &Report, cause: NackCause) {
         let notes = &self.group_topic.notes;
         let ends_delivery = report.outcome.ends_delivery();
         if shows_work(report) && !ends_delivery {
@@ -353,6 +369,10 @@ impl Edit<'_> {
             note.set_error(delivery.pop_time_ms, error);
         }
         note.checkpoint = report.checkpoint.clone().or(note.checkpoint);
+        note.unknown_since = match cause {
+            NackCause::Unknown => note.unknown_since.or_else(|| Some(self.settler.state.date())),
+            NackCause::Stuck | NackCause::Plain => None,
+        };
         if ends_delivery {
             note.add_outcome(delivery.pop_time_ms);
             let (pop, progress) = (delivery.pop_time_ms, report.progress.clone());

@@ -70,7 +70,7 @@ async fn redrive_page(broker: &Broker, selection: &Redrive) -> Result<RedriveAns
             find_firsts(broker, &core, &topic, (&keys, &[]), origin).await?;
         let doubt = "a broker that may have a job with its unique key does not answer; retry";
         let refusals = receipts.iter().map(|first| match first {
-            Some(first) => Some(key_taken_by(&first.message_id)),
+            Some(first) => Some(key_taken_by(&first.receipt.message_id)),
             None => (unchecked > 0).then(|| doubt.to_owned()),
         });
         plan.apply_keys(topic.id, claim, refusals.collect());

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::deduplication::{
-    Deduplication, REPEAT_INDEXES, REPEATS, Receipt, Receipts, SENDER, UNCHECKED,
+    Deduplication, REPEAT_INDEXES, REPEATS, Receipt, SENDER, UNCHECKED,
 };
 use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, is_queue_topic};
+use waybill_protocol::internal::repeats::{TaggedReceipt, TaggedReceipts};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
@@ -58,7 +59,7 @@ struct FirstSendsQuery {
 #[serde(default)]
 struct FirstSends {
     /// The first sends that the broker has, by the index of their key.
-    found: Vec<(usize, Receipt)>,
+    found: Vec<(usize, TaggedReceipt)>,
     /// Whether it is about to store one of the keys.
     pending: bool,
     /// Its name, unless it is stopping. The keys that it announced earlier no longer count.
@@ -204,7 +205,8 @@ pub(super) async fn send(
             repeats.push(at);
         } else {
             taken.extend(own.into_iter().chain(key).map(|digest| (digest, at)));
-            ids.push((at, id.to_owned()));
+            let tag = properties::get(&message.properties, properties::TAGS).map(str::to_owned);
+            ids.push((at, id.to_owned(), tag));
             send.messages.push(message);
         }
     }
@@ -215,7 +217,7 @@ pub(super) async fn send(
     } else {
         let (sent, host) =
             (core.append.send_claimed(claim, send, half_of).await?, core.state.store_host());
-        for (((at, id), position), number) in ids.into_iter().zip(&sent.positions).zip(0..) {
+        for (((at, id, tag), position), number) in ids.into_iter().zip(&sent.positions).zip(0..) {
             let receipt = Receipt {
                 broker_name: broker.name().to_owned(),
                 offset_message_id: offset_msg_id(host, position.cast_signed()),
@@ -225,7 +227,7 @@ pub(super) async fn send(
                 message_id: id,
             };
             if let Some(slot) = receipts.get_mut(at) {
-                *slot = Some(receipt);
+                *slot = Some(TaggedReceipt { receipt, tag });
             }
         }
     }
@@ -247,11 +249,12 @@ pub(super) async fn send(
 fn answer(
     broker: &Broker,
     command: &Command,
-    receipts: Vec<Receipt>,
+    receipts: Vec<TaggedReceipt>,
     repeats: &[usize],
 ) -> Command {
-    let join = |part: fn(&Receipt) -> &str| Vec::from_iter(receipts.iter().map(part)).join(",");
-    let first = receipts.first();
+    let untagged = || receipts.iter().map(|tagged| &tagged.receipt);
+    let join = |part: fn(&Receipt) -> &str| Vec::from_iter(untagged().map(part)).join(",");
+    let first = untagged().next();
     let is_own = !is_from_rocketmq(command);
     let mut answer = conventions::sent(
         broker,
@@ -269,14 +272,14 @@ fn answer(
     }
     answer.ext.set(REPEATS, repeats.len().to_string());
     answer.ext.set(REPEAT_INDEXES, Vec::from_iter(repeats.iter().map(usize::to_string)).join(","));
-    if is_own { answer.with_json(&Receipts { receipts }) } else { answer }
+    if is_own { answer.with_json(&TaggedReceipts { receipts }) } else { answer }
 }
 
 /// What the brokers know of some keys.
 pub(super) struct Firsts {
     pub(super) claim: Claim,
     /// For each key, the answer to its first send, if any broker has one.
-    pub(super) receipts: Vec<Option<Receipt>>,
+    pub(super) receipts: Vec<Option<TaggedReceipt>>,
     /// The number of the other keys, if a broker could not be asked.
     pub(super) unchecked: usize,
 }
@@ -298,7 +301,7 @@ async fn search_here(
     topic: &TopicInfo,
     (keys, ids): (&[Option<Digest>], &[&str]),
     by: Search<'_>,
-) -> Result<Vec<Option<Receipt>>, BrokerError> {
+) -> Result<Vec<Option<TaggedReceipt>>, BrokerError> {
     let Search::Key(origin) = by else { return Box::pin(core.inspect.sent_ids(topic, ids)).await };
     let mut receipts = Vec::with_capacity(keys.len());
     for (at, key) in keys.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! The life of a job: reports, notes, results and status.
 
+mod causes;
 mod costs;
 mod ends;
 mod marks;

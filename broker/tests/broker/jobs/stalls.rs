@@ -150,6 +150,7 @@ async fn an_outage_does_not_change_the_length_by_which_a_report_renews() {
                 pop_time: got.handle.pop_time,
                 handle_ms: Some(got.handle.invisible_time),
                 report: progress(),
+                cause: Default::default(),
             }];
             let request = command(own::REPORT_JOBS, &[]).with_json(&HandleReports { entries });
             let answer = rig.ok(request).await.json::<ReportAnswers>().unwrap().entries.remove(0);

@@ -27,6 +27,7 @@ from ._wire import Fields, log, printable
 T = TypeVar("T")
 
 ROLLOUT_S, UNKNOWN_SNOOZE_S = 600, 10
+UNKNOWN_LOGGED_MAX = 100
 UNTAGGED = "function '' (the job has no tag, and the tag names the function)"
 PARENT_CHECK_S = 5
 # The server hangs up on a far larger request, which would look like an outage.
@@ -99,15 +100,15 @@ class Attempt:
         channel = self.delivery.channel
         handle, name = self._message.receipt_handle, self._message.delivery
         try:
-            counts = await channel.repeat(lambda: channel.report(kind, handle, name, fields))
+            stop = await channel.repeat(lambda: channel.report(kind, handle, name, fields))
         except Rejected as error:
             if not is_invalid(error):
                 raise
             failure = Fail(f"the {'result' if kind == 'ack' else 'outcome'} is rejected: {error}")
             log.error("%s has failed: %s", self, failure)
             nack = nack_for(failure)
-            counts = await channel.repeat(lambda: channel.report("nack", handle, name, nack))
-        if not counts and not self.job._stopping:
+            stop = await channel.repeat(lambda: channel.report("nack", handle, name, nack))
+        if stop and not self.job._stopping:
             log.warning("%s was cancelled or has lost its lease, so its outcome is void", self)
 
     async def _call(self, function: Definition[Any], threads: Threads) -> Outcome | None:
@@ -200,26 +201,26 @@ class Attempt:
         tick = decode(self._message.body or "")
         schedule, at = registry.schedules.get(tick["schedule"]), read_time(tick["at"])
         if not (schedule and schedule.has(at)):
-            return self._unknown(f"schedule {tick['schedule']!r} at {tick['at']}")
+            return self._unknown_tick(f"schedule {tick['schedule']!r} at {tick['at']}")
         await schedule.fire(self.delivery.channel, at)
         return "ack", {}
 
     def _unknown(self, what: str) -> Outcome:
-        """Leaves a job to the newer workers of a rollout, for a while."""
-        checkpoint, now = self.delivery.checkpoint, round(time.time() * 1000)
+        """Leaves a job to the newer workers of a rollout. The server decides for how long."""
+        queue = self.delivery.channel.queue.name
         self.is_left_to_others = True
-        if not (since := self.delivery.unknown_since):
-            log.warning("this worker has no %s, and leaves job %s to others", what, self.job.id)
-        if not since or now - since < ROLLOUT_S * 1000:
-            checkpoint.state["unknownSince"] = since or now
-            reason = printable(f"a worker of {self.delivery.channel.queue.name} has no {what}")
-            snooze = nack_for(Snooze(UNKNOWN_SNOOZE_S))
-            return "nack", snooze | {"error": reason, "checkpoint": checkpoint.text()}
-        log.warning("no worker has %s, so job %s ends", what, self.job.id)
-        if self._tag == TICK_TAG:
+        warn_of_unknown(queue, what)
+        return "nack", {"unknown": True, "error": printable(f"a worker of {queue} has no {what}")}
+
+    def _unknown_tick(self, what: str) -> Outcome:
+        """Unlike a job, the tick of a schedule that is gone ends without a failure."""
+        checkpoint, now = self.delivery.checkpoint, round(time.time() * 1000)
+        since = checkpoint.state["unknownSince"] = self.delivery.unknown_since or now
+        self.is_left_to_others = True
+        if now - since >= ROLLOUT_S * 1000:
+            log.warning("no worker has %s, so job %s ends", what, self.job.id)
             return "ack", {}
-        failure = Fail(f"no worker has {what}; deploy one that defines it, and redrive the job")
-        return "nack", nack_for(failure) | {"checkpoint": checkpoint.text()}
+        return "nack", nack_for(Snooze(UNKNOWN_SNOOZE_S)) | {"checkpoint": checkpoint.text()}
 
     def _log_failure(self, error: BaseException) -> None:
         """Logs once, if possible in the job's own context, where its hooks have yet to end."""
@@ -247,6 +248,11 @@ class Attempt:
             # Another join of the same task group may have gone on after this one's snooze.
             return "nack", nack_for(meaning) | {"checkpoint": self.delivery.checkpoint.text()}
         return "nack", nack_for(meaning)
+
+
+@functools.lru_cache(UNKNOWN_LOGGED_MAX)  # Each such job comes back every ten seconds.
+def warn_of_unknown(queue: str, what: str) -> None:
+    log.warning("this worker has no %s, and leaves such jobs of %s to others", what, queue)
 
 
 def identity(value: T) -> T:

@@ -10,23 +10,34 @@ import time
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple, TypeVar, cast
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from msgspec.json import decode, encode
 
 from ._batching import Batcher, Results, Statuses, Watcher, batch_size
-from ._errors import Error, Rejected, Unavailable, is_invalid, is_queue_missing, read_error
+from ._errors import Error, Rejected, Unavailable, is_queue_missing, read_error, server_too_old
 from ._message import Message, read_messages
 from ._threads import has_green_threads, on_shared_loop
 from ._transport import Transport
-from ._wire import Fields, check_queue_name, has_ended, log, millis, obstacle, read_status
+from ._wire import (
+    Fields,
+    StopReason,
+    check_queue_name,
+    has_ended,
+    log,
+    millis,
+    obstacle,
+    read_status,
+)
 
 T = TypeVar("T")
 Report = Literal["ack", "nack", "extend"]
 Operation = Literal["send", "status"] | Report
 
+# The least `apiLevel` of a server that has all the calls and fields in this library.
+API_LEVEL = 1
 POLL_S = 20
 # The time for a response after the caller's own timeout, so that 0 still finds an ended job.
 LAST_LOOK_S = 5
@@ -85,6 +96,8 @@ class Channel(ABC):
         if (settings := self._settings) is None:
             name, stated = self.queue
             response = await self.transport.call("PUT", f"queues/{name}", stated)
+            if response.get("apiLevel", 0) < API_LEVEL:
+                raise server_too_old()
             for warning in response.get("warnings", ()):
                 log.warning("%s", warning)
             settings = self._settings = dict(response["settings"])
@@ -100,7 +113,7 @@ class Channel(ABC):
             try:
                 sent = await self._submit("send", encode(message))
                 if has_key and sent.get("repeat"):
-                    await self._check_repeat(sent["messageId"], message["tag"])
+                    check_repeat(sent, message["tag"])
                 return str(sent["messageId"])
             except Unavailable as error:
                 if error._is_full and not waits_for_room:
@@ -136,22 +149,19 @@ class Channel(ABC):
 
         return read_messages(await self.repeat(call))
 
-    async def report(self, kind: Report, handle: str, delivery: str, fields: Fields) -> bool:
-        """Makes one try of a report about a delivery. Returns False if its lease is lost."""
+    async def report(
+        self, kind: Report, handle: str, delivery: str, fields: Fields
+    ) -> StopReason | None:
+        """Makes one try of a report about a delivery. Returns the reason if its lease has ended."""
         # A slow broker must not hold up the reports to others, or their jobs would stall.
         broker = delivery.rsplit(":", 3)[0]
         try:
             await self._submit(kind, encode({"receiptHandle": handle, **fields}), broker)
-            return True
-        except Rejected:
-            pass  # Only the status of a single call tells a late report from an invalid one.
-        try:
-            await self.transport.call("POST", f"leases/{handle}/{kind}", encode(fields))
         except Rejected as error:
             if error._http_status == 409 or is_queue_missing(error):
-                return False
+                return cast(StopReason, error._reason or "lost")
             raise
-        return True
+        return None
 
     async def status(self, id: str) -> Fields | None:
         """Makes one try to read a job without its result. Returns None if there is none."""
@@ -218,14 +228,6 @@ class Channel(ABC):
                 return await self.transport.call("GET", path, timeout=timeout)
         return {}
 
-    async def _check_repeat(self, id: str, tag: str) -> None:
-        if (other := (await self.details(id, self.timeout)).get("tag") or tag) != tag:
-            raise Rejected(
-                f"job {id} of function {other} has this id or unique key, and a queue's functions "
-                f"share them; begin yours with a prefix such as '{tag}:'",
-                "KEY_CONFLICT",
-            )
-
     async def _poll(self, ids: list[str], wait_s: float) -> Statuses:
         """Makes one try to wait for ends. After a whole poll without one, it looks for a cause."""
         ended = await self.statuses(ids, True, min(max(wait_s, 0.001), POLL_S))
@@ -247,7 +249,8 @@ class Channel(ABC):
         try:
             results = await self._post(operation, b",".join(entries))
         except Rejected as error:
-            if len(entries) > 1 and is_invalid(error):
+            # A proxy may allow smaller requests than the server does.
+            if len(entries) > 1 and error._http_status == 413:
                 return await self._singly(operation, entries)
             results = [error] * len(entries)
         if operation == "send":
@@ -255,7 +258,7 @@ class Channel(ABC):
         return results
 
     async def _singly(self, operation: Operation, entries: list[bytes]) -> Results:
-        """Keeps one caller's invalid entry from failing the others."""
+        """Keeps the size of a batch from failing the entries that would fit."""
         try:
             return [(await self._batch(operation, [entry]))[0] for entry in entries]
         except Unavailable as error:
@@ -269,9 +272,11 @@ class Channel(ABC):
             silent = Unavailable("a broker that may have the job does not respond")
             return [jobs.get(id, silent) or {} for id in ids]
         if operation == "send":
-            path, body = f"topics/{self.queue.name}/messages/batch", b'{"messages":[%b]}' % entries
+            path, name = f"topics/{self.queue.name}/messages/batch", b"messages"
         else:
-            path, body = f"leases/{operation}", b'{"entries":[%b]}' % entries
+            path, name = f"leases/{operation}", b"entries"
+        # With `partial`, one caller's malformed entry does not fail those of the others.
+        body = b'{"%b":[%b],"partial":true}' % (name, entries)
         results = (await self.transport.call("POST", path, body))["results"]
         return [read_error(it["error"]) if "error" in it else it for it in results]
 
@@ -375,6 +380,15 @@ class BlockingChannel(Channel):
             return await call(self.twin(is_blocking=False))
 
         return on_shared_loop(on_twin())
+
+
+def check_repeat(sent: Fields, tag: str) -> None:
+    if (other := sent.get("tag", tag)) != tag:
+        raise Rejected(
+            f"job {sent['messageId']} of function {other} has this id or unique key, and a "
+            f"queue's functions share them; begin yours with a prefix such as '{tag}:'",
+            "KEY_CONFLICT",
+        )
 
 
 def unwrap(result: Fields | Error) -> Fields:

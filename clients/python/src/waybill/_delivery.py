@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from typing import Literal
 
 from ._board import FREE, Cell, Progress, ProgressReport
 from ._channel import Channel
@@ -10,11 +9,9 @@ from ._codec import Checkpoint
 from ._errors import Error
 from ._message import Message
 from ._threads import notify
-from ._wire import Fields
+from ._wire import Fields, StopReason
 
 PROGRESS_INTERVAL_S = 0.25
-# The error of an attempt that has timed out ends with the setting. No field of a status says so.
-TIMED_OUT = ("--job-timeout", "--stall-timeout")
 
 
 class Delivery:
@@ -36,26 +33,16 @@ class Delivery:
         """Uses the cell that another process has occupied, and will free."""
         self.cell, self._owns_cell = cell, False
 
-    async def save(self, is_blocking: bool) -> bool:
-        """Stores the checkpoint, through any outage. Returns False if the lease is lost."""
+    async def save(self, is_blocking: bool) -> StopReason | None:
+        """Stores the checkpoint, through any outage. Returns the reason if the lease has ended."""
         channel = self.channel.twin(is_blocking)
 
-        async def call() -> bool:
-            fields = {"checkpoint": self.checkpoint.text()}
-            return not self.is_over and await self._extend(channel, fields)
+        async def call() -> StopReason | None:
+            if self.is_over:
+                return "lost"
+            return await self._extend(channel, {"checkpoint": self.checkpoint.text()})
 
         return await channel.repeat(call)
-
-    async def find_end(
-        self, attempt: int, is_blocking: bool
-    ) -> Literal["cancelled", "timeout", "lost"]:
-        """Asks why the lease has ended. A rejected checkpoint can overtake the session's event."""
-        channel = self.channel.twin(is_blocking)
-        job = await channel.details(self.message.message_id, channel.timeout)
-        if job.get("state") == "cancelled":
-            return "cancelled"
-        own = [it.get("error", "") for it in job.get("history", []) if it["attempt"] == attempt]
-        return "timeout" if own and own[-1].endswith(TIMED_OUT) else "lost"
 
     def report_progress(self, progress: Progress) -> None:
         """May be called on any thread, and in a tight loop."""
@@ -76,7 +63,7 @@ class Delivery:
         if self._reporter:
             self._reporter.cancel()
 
-    async def _extend(self, channel: Channel, fields: Fields) -> bool:
+    async def _extend(self, channel: Channel, fields: Fields) -> StopReason | None:
         message = self.message
         return await channel.report("extend", message.receipt_handle, message.delivery, fields)
 

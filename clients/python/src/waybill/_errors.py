@@ -17,6 +17,7 @@ class Rejected(Error):
     """The server has refused the call, and would refuse it again. `code` is a stable name."""
 
     _http_status = 0
+    _reason: str | None = None
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
@@ -40,20 +41,27 @@ class JobFailed(Error):
 
 
 def read_error(detail: Fields, http_status: int = 0) -> Error:
-    """Converts the error of a response, or without a status that of an entry."""
+    """Converts the error of a response or of an entry."""
     code, message = detail["code"], detail["message"]
+    http_status = detail.get("status", http_status)
     if detail.get("retryable") or http_status in (408, 429, 500, 502, 503, 504):
         unavailable = Unavailable(message)
         unavailable._is_full = detail.get("reason") == "QUEUE_FULL"
         unavailable._had_no_effect = unavailable._is_full or code == "TOO_MANY_REQUESTS"
         return unavailable
-    if code == "UNKNOWN_CALL":
-        message = "the server has no job queues; upgrade it to a version after 0.3.0"
-    elif code == "UNAUTHORIZED":
+    # An older server rejects the fields that it lacks, and only newer ones state a status.
+    if "status" not in detail:
+        return server_too_old()
+    if code == "UNAUTHORIZED":
         message += " (set WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY)"
     rejected = Rejected(message, code)
-    rejected._http_status = http_status
+    rejected._http_status, rejected._reason = http_status, detail.get("reason")
     return rejected
+
+
+def server_too_old() -> Rejected:
+    advice = "upgrade its brokers and sidecars first, or install the library of their release"
+    return Rejected(f"the server is older than this library; {advice}", "SERVER_TOO_OLD")
 
 
 def is_queue_missing(error: object) -> bool:

@@ -5,7 +5,7 @@ import functools
 import inspect
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 from . import _join
 from ._board import Progress
@@ -17,9 +17,9 @@ from ._outcomes import Stopped, describe
 from ._run import EndedRun, Run
 from ._transport import block
 from ._wire import Fields, check_name, log, printable
+from ._wire import StopReason as StopReason
 
 R = TypeVar("R")
-StopReason = Literal["cancelled", "timeout", "lost", "shutdown"]
 
 
 class Job:
@@ -127,8 +127,7 @@ class Job:
         return await self._gather(name, list(calls), is_blocking=False)
 
     async def _store(self, is_blocking: bool) -> None:
-        if self._delivery and not await self._delivery.save(is_blocking):
-            reason = self.stopping or await self._delivery.find_end(self.attempt, is_blocking)
+        if self._delivery and (reason := await self._delivery.save(is_blocking)):
             self.stopping = self.stopping or reason
         if self.stopping:
             raise Stopped(self.stopping)

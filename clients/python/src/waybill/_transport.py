@@ -184,7 +184,7 @@ class Transport:
                 "check the endpoint, whose port is 8081 by default, and any proxy: "
                 f"{bytes(connection.body[:200])!r}"
             )
-            error = read_error({"code": "", "message": message}, connection.status)
+            error = read_error({"code": "", "message": message, "status": connection.status})
         raise error
 
     def _broken(self, error: OSError) -> Unavailable:

@@ -9,6 +9,7 @@ from typing import Any, Literal
 import msgspec
 
 Fields = dict[str, Any]
+StopReason = Literal["cancelled", "timeout", "lost", "shutdown"]
 Duration = float | timedelta
 Unfinished = Literal["scheduled", "waiting", "running", "retrying", "snoozed"]
 Ended = Literal["succeeded", "failed", "cancelled", "expired", "finished"]
@@ -73,7 +74,7 @@ def obstacle(job: Fields) -> str:
     """Says what keeps an unfinished job from its end, if that looks like a mistake."""
     if job.get("reason", {}).get("reason") == "no_consumer":
         return f"no worker is connected to queue {job['topic']}; start one, or check that name"
-    if job["state"] == "retrying" and '"unknownSince"' in job.get("checkpoint", ""):
+    if "unknownSince" in job:
         return "no worker has had its function with all its parameters; deploy one, or check them"
     if job["state"] == "retrying" and job.get("error") and not job.get("snoozed"):
         return f"its last attempt has failed with {job['error'].splitlines()[0]}"

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::sessions::StopReason;
 use crate::job::{JobRecord, JobState, JobStatus, Report};
 use crate::remoting::{JobSelection, JsonBody, SelectedJobs};
 
@@ -255,6 +256,58 @@ pub struct HandleReport {
     pub handle_ms: Option<i64>,
     /// The report.
     pub report: Report,
+    /// The cause of a nack. An older broker ignores it, and applies the report as it is.
+    #[serde(default, skip_serializing_if = "NackCause::is_plain")]
+    pub cause: NackCause,
+}
+
+/// A cause for which the broker counts a job's nacks, and in the end fails the job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum NackCause {
+    /// The worker lacks the job's function, or one of its parameters. The report is a snooze.
+    Unknown,
+    /// The function has ignored its stop, and keeps its slot. The report is a retry.
+    Stuck,
+    /// Any other cause, also that of a later release.
+    #[default]
+    #[serde(other)]
+    Plain,
+}
+
+impl NackCause {
+    /// Returns whether the report says all.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        *self == Self::Plain
+    }
+}
+
+/// A [`ReportAnswer`](crate::job::ReportAnswer) with the reason for a lost lease.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HandleAnswer {
+    /// A response code.
+    pub code: i32,
+    /// The text of a rejection.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub remark: String,
+    /// The invisible duration from the pop time, if the report has left the job unfinished.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub invisible_time: Option<i64>,
+    /// The same deadline in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<i64>,
+    /// Why the job was taken from the worker, if the report is too late.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop: Option<StopReason>,
+}
+
+/// The [`ReportAnswers`](crate::job::ReportAnswers) with such entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandleAnswers {
+    /// One answer for each report.
+    pub entries: Vec<HandleAnswer>,
 }
 
 /// A [`ReportBatch`](crate::job::ReportBatch) of such entries. Each can be read as the other.
@@ -264,6 +317,7 @@ pub struct HandleReports {
     pub entries: Vec<HandleReport>,
 }
 
+impl JsonBody for HandleAnswers {}
 impl JsonBody for HandleReports {}
 impl JsonBody for JobFilter {}
 impl JsonBody for ChangedJobs {}

@@ -5,6 +5,7 @@ pub mod job_queue;
 pub mod jobs;
 pub mod members;
 pub mod pools;
+pub mod repeats;
 pub mod sessions;
 pub mod shell;
 pub mod transient;

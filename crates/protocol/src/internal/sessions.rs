@@ -125,5 +125,17 @@ pub enum StopReason {
     Lost,
 }
 
+impl StopReason {
+    /// Returns the name in JSON.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Cancelled => "cancelled",
+            Self::Timeout => "timeout",
+            Self::Lost => "lost",
+        }
+    }
+}
+
 impl JsonBody for SessionQuery {}
 impl JsonBody for SessionUpdates {}

@@ -43,6 +43,9 @@ pub struct JobRecord {
     /// Whether a `retrying` job has not failed, but waits for the end of its snooze.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub snoozed: bool,
+    /// The time since which every worker has left the job to others, for lack of its function.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_since: Option<i64>,
     /// The tag of its message. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,

@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
-use waybill_protocol::deduplication::{Deduplication, REPEAT_INDEXES, REPEATS, Receipts};
+use waybill_protocol::deduplication::{Deduplication, REPEAT_INDEXES, REPEATS};
+use waybill_protocol::internal::repeats::TaggedReceipts;
 use waybill_protocol::remoting::Command;
 
 use crate::backend::routes::{TopicRoute, WriteQueue};
@@ -16,7 +17,7 @@ use crate::backend::types::{SendReceipt, SendRequest};
 #[cold]
 pub(super) fn receipts(answer: &Command) -> Vec<SendReceipt> {
     // The messages are stored, whatever else a broker may put here.
-    let Receipts { receipts } = answer.json().unwrap_or_default();
+    let TaggedReceipts { receipts } = answer.json().unwrap_or_default();
     let indexes = answer.ext.get(REPEAT_INDEXES).unwrap_or_default().split(',');
     let repeats: HashSet<usize> = indexes.filter_map(|index| index.parse().ok()).collect();
     // An older broker only counts them.

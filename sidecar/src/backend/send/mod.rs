@@ -235,7 +235,7 @@ fn read_answer(
         status,
         broker_name: receipts
             .first()
-            .map_or(&queue.broker_name, |it| &it.first.broker_name)
+            .map_or(&queue.broker_name, |it| &it.first.receipt.broker_name)
             .clone(),
         receipts,
         is_unchecked: answer.ext.get(UNCHECKED).is_some(),

@@ -19,6 +19,9 @@ pub struct Job {
     /// True if a `retrying` job has not failed, but waits for the end of its snooze.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snoozed: Option<bool>,
+    /// The time since which every worker has left it to others, for lack of its function.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_since: Option<i64>,
     /// `skipped` if it has `failed` without an outcome; `unknown` if its result may be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ErrorDetail;
+use super::{ErrorDetail, Malformed};
 
 /// Says that a job has succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -41,6 +41,14 @@ pub struct Nack {
     /// False makes the job a dead letter at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,
+    /// True if this worker lacks the job's function. The job is put off, by default for 10 s, and
+    /// fails if only such nacks come for ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<bool>,
+    /// True if the function has ignored its stop and keeps its slot. This counts even after a
+    /// redelivery, and a job fails as poison when a second delivery is stuck.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<bool>,
     /// With `count: false`, how far the job is. The status shows it, and the job does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
@@ -97,6 +105,12 @@ pub struct Entries<T> {
     /// The reports.
     #[schemars(length(max = crate::limits::ACK_ENTRIES))]
     pub entries: Vec<T>,
+    /// If true, a malformed entry gets an error of its own, and does not fail the whole call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partial: Option<bool>,
+    /// With `partial`, the entries that could not be read. The list has defaults in their places.
+    #[serde(skip)]
+    pub malformed: Malformed,
 }
 
 /// The result of one report.

@@ -1,5 +1,7 @@
 //! Reads requests in the forms that people write, such as an object where a text is stored.
 
+use std::collections::BTreeMap;
+
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Error, Map, Result, Value, from_value};
 
@@ -16,6 +18,9 @@ const OF_EARLIER_SEND: [&str; 8] = [
     "receiptHandle",
     "acked",
 ];
+
+/// The errors of the entries of a list that cannot be read, by index.
+pub type Malformed = BTreeMap<usize, String>;
 
 /// A request that has more forms than its `Deserialize` takes.
 pub trait Lenient: DeserializeOwned {
@@ -43,31 +48,51 @@ impl Lenient for Message {
 
 impl Lenient for Messages {
     fn read(json: &str) -> Result<Self> {
-        Ok(Self { messages: list(json, "messages")? })
+        let List { items, partial, malformed } = list(json, "messages")?;
+        Ok(Self { messages: items, partial, malformed })
     }
 }
 
-impl<T: Lenient> Lenient for Entries<T> {
+impl<T: Lenient + Default> Lenient for Entries<T> {
     fn read(json: &str) -> Result<Self> {
-        Ok(Self { entries: list(json, "entries")? })
+        let List { items, partial, malformed } = list(json, "entries")?;
+        Ok(Self { entries: items, partial, malformed })
     }
 }
 
-/// Reads an object whose only field is the list `name`.
-fn list<T: Lenient>(json: &str, name: &'static str) -> Result<Vec<T>> {
-    let members = members(json)?;
+struct List<T> {
+    items: Vec<T>,
+    partial: Option<bool>,
+    malformed: Malformed,
+}
+
+/// Reads an object that has the list `name`, and perhaps `partial`.
+fn list<T: Lenient + Default>(json: &str, name: &'static str) -> Result<List<T>> {
+    let mut members = members(json)?;
+    let mut list = List { items: Vec::new(), partial: None, malformed: Malformed::new() };
+    for (_, value) in members.extract_if(.., |(other, _)| other == "partial") {
+        let wrong = |_| Error::custom("partial is not true or false");
+        list.partial = Some(value.parse().map_err(wrong)?);
+    }
     if let Some((other, _)) = members.iter().find(|(other, _)| other != name) {
         return Err(Error::custom(format!("unknown field `{other}`, expected `{name}`")));
     }
-    match members.as_slice() {
-        [] => Err(Error::missing_field(name)),
-        [(_, items)] if items.starts_with('[') => {
-            let items = parts(items).into_iter().map(T::read).enumerate();
-            let located = |index, error| Error::custom(format!("{error}, in {name}[{index}]"));
-            items.map(|(index, item)| item.map_err(|error| located(index, error))).collect()
+    let items = match members.as_slice() {
+        [] => return Err(Error::missing_field(name)),
+        [(_, items)] if items.starts_with('[') => parts(items),
+        _ => return Err(Error::custom(format!("{name} must be one list"))),
+    };
+    for (index, item) in items.into_iter().enumerate() {
+        match T::read(item) {
+            Ok(item) => list.items.push(item),
+            Err(error) if list.partial == Some(true) => {
+                list.items.push(T::default());
+                list.malformed.insert(index, error.to_string());
+            }
+            Err(error) => return Err(Error::custom(format!("{error}, in {name}[{index}]"))),
         }
-        _ => Err(Error::custom(format!("{name} must be one list"))),
     }
+    Ok(list)
 }
 
 /// Gives each field of an object the type that `Deserialize` expects.
@@ -86,7 +111,7 @@ fn fields(json: &str) -> Result<Map<String, Value>> {
                 let wrong = || Error::custom(format!("{name} is not a whole number from 0"));
                 whole(&text(value)?).ok_or_else(wrong)?.into()
             }
-            "count" | "retry" | "once" => {
+            "count" | "retry" | "once" | "unknown" | "stuck" => {
                 let wrong = |_| Error::custom(format!("{name} is not true or false"));
                 value.parse::<bool>().map_err(wrong)?.into()
             }

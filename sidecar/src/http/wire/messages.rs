@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ErrorDetail;
+use super::{ErrorDetail, Malformed};
 
 /// A message to send.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -77,6 +77,12 @@ pub struct Messages {
     /// The messages.
     #[schemars(length(max = crate::limits::ACK_ENTRIES))]
     pub messages: Vec<Message>,
+    /// If true, a malformed entry gets an error of its own, and does not fail the whole call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partial: Option<bool>,
+    /// With `partial`, the entries that could not be read. The list has defaults in their places.
+    #[serde(skip)]
+    pub malformed: Malformed,
 }
 
 /// The result of sending one message.
@@ -89,6 +95,9 @@ pub struct SendAnswer {
     /// True if the topic has recognised a repeat and stored nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeat: Option<bool>,
+    /// For a repeat, the tag of the first message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
     /// True if it was stored although a broker that may have its key could not be asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<bool>,

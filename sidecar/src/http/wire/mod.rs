@@ -22,11 +22,11 @@ pub use self::job_sets::{
 };
 pub use self::jobs::{Attempt, Job, JobMessage, Recall, RecallAnswer};
 pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
-pub use self::lenient::Lenient;
+pub use self::lenient::{Lenient, Malformed};
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
-pub use self::queues::{OpenedQueue, Queue, QueueSettings, SettingDifference};
+pub use self::queues::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
 pub use self::read::{ReadAnswer, ReadMessage};
 pub use self::sessions::OpenSession;
 
@@ -44,7 +44,11 @@ pub struct ErrorAnswer {
 pub struct ErrorDetail {
     /// A stable name, such as TOPIC_NOT_FOUND.
     pub code: String,
-    /// A stable name for a cause that has no code of its own. So far there is only QUEUE_FULL.
+    /// The HTTP status. For an entry, it is the one that a single call would get.
+    #[serde(default)]
+    pub status: u16,
+    /// A stable name for a cause that has no code of its own: QUEUE_FULL, or for a lease that has
+    /// ended, `cancelled`, `timeout` or `lost`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// An explanation for people.

@@ -9,6 +9,9 @@ use waybill_protocol::internal::job_queue::{FIELDS, Kind, Settings};
 
 use super::{JobCounts, UnavailableBroker};
 
+/// Rises with each release whose libraries need more of the server. Up to 0.4.0 there is none.
+pub const API_LEVEL: u32 = 1;
+
 /// The settings of a job queue.
 #[derive(Debug, Default, Serialize)]
 pub struct QueueSettings(pub Settings);
@@ -46,6 +49,9 @@ impl JsonSchema for QueueSettings {
 pub struct OpenedQueue {
     /// Its name.
     pub name: String,
+    /// The level of the server's calls, which a library compares with the one that it needs.
+    #[serde(rename = "apiLevel")]
+    pub api_level: u32,
     /// True if it did not exist before.
     pub created: bool,
     /// True if workers get no new job.

@@ -79,7 +79,7 @@ impl Rig {
 
     async fn report(&self, name: &str, job: &Job, report: Report) -> Result<(), Problem> {
         let core = &self.guarded.messaging;
-        let reports = vec![(job.properties[DELIVERY].parse().unwrap(), report)];
+        let reports = vec![(job.properties[DELIVERY].parse().unwrap(), report.into())];
         core.report(&user(core, name), reports).await?.remove(0).map(drop)
     }
 

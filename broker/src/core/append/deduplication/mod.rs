@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 use waybill_protocol::deduplication::{DedupBy, Deduplication, Receipt, is_unique};
+use waybill_protocol::internal::repeats::TaggedReceipt;
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 
 use super::Appender;
@@ -188,7 +189,7 @@ impl Appender {
         digest: Digest,
         id: &str,
         KeyOrigin { sender, redriver }: KeyOrigin<'_>,
-    ) -> Result<Option<Receipt>, BrokerError> {
+    ) -> Result<Option<TaggedReceipt>, BrokerError> {
         let rule = Deduplication::of(&topic.config.attributes).filter(|_| redriver.is_none());
         let window_ms = rule.map_or(0, |rule| rule.window_ms);
         let text = DigestText::of(digest);
@@ -240,7 +241,8 @@ impl Appender {
             if is_foreign {
                 receipt.recall_handle = None;
             }
-            return Ok(Some(receipt));
+            let tag = properties::get(&message.properties, properties::TAGS).map(str::to_owned);
+            return Ok(Some(TaggedReceipt { receipt, tag }));
         }
         Ok(None)
     }

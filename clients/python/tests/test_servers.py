@@ -1,0 +1,69 @@
+"""What the library reads from a server's responses, instead of asking again."""
+
+import asyncio
+import http.server
+import json
+import threading
+
+import pytest
+import waybill
+from harness import LIMIT_S
+from support import Cluster, echo_on
+
+
+def test_a_conflict_and_a_malformed_entry_cost_no_further_request(stack, tmp_path):
+    link = Cluster(stack, tmp_path).link()
+    echo = echo_on(queue := link.queue())
+    other = queue.job(name="other")(lambda job: None)
+    echo.options(id="taken").send(1)
+    link.requests.clear()
+
+    async def send_three():
+        far = echo.options(delay=1e17)
+        sends = echo.asend(1), other.options(id="taken").asend(), far.asend(1)
+        return await asyncio.gather(*sends, return_exceptions=True)
+
+    sound, conflict, malformed = asyncio.run(send_three())
+    assert (conflict.code, malformed.code) == ("KEY_CONFLICT", "BAD_REQUEST")
+    assert (link.count(b"/messages/batch"), link.count(b"GET ")) == (1, 0)
+    assert sound.status().state == "waiting"
+
+
+class OlderServer(http.server.BaseHTTPRequestHandler):
+    """Responds like a sidecar of 0.4.0."""
+
+    queue = {"name": "q", "created": False, "paused": False, "settings": {"retries": 3}}
+
+    def do_PUT(self):
+        self.respond(200, self.queue)
+
+    def do_POST(self):
+        error = {"code": "BAD_REQUEST", "message": "unknown field `partial`", "retryable": False}
+        self.respond(400, {"error": error})
+
+    def respond(self, status, fields):
+        self.rfile.read(int(self.headers["content-length"]))
+        body = json.dumps(fields).encode()
+        self.send_response(status)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class HalfUpgraded(OlderServer):
+    """A balancer that passes only the first call to a new sidecar."""
+
+    queue = OlderServer.queue | {"apiLevel": 1}
+
+
+@pytest.mark.parametrize("kind", [OlderServer, HalfUpgraded])
+def test_an_older_server_is_named_at_once(stack, kind):
+    server = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), kind))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    stack.callback(server.shutdown)
+    client = waybill.Client(f"127.0.0.1:{server.server_port}", timeout=LIMIT_S)
+    echo = echo_on(queue := waybill.Queue("q", client=client))
+    for call in (lambda: echo.send(1), queue.drain):
+        with pytest.raises(waybill.Rejected, match="older than this library") as rejected:
+            call()
+        assert rejected.value.code == "SERVER_TOO_OLD"
