@@ -1,9 +1,7 @@
 //! The state behind the ports: a core, the known clients and the effective configuration.
 
-mod outages;
-mod sidecars;
+mod workers;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -19,10 +17,10 @@ use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Validate};
 
-use crate::clients::liveness::Liveness;
 use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::{Retention, RetentionState};
+use crate::core::state::workers::WorkerTable;
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
 use crate::gate::Gate;
@@ -61,10 +59,7 @@ pub struct Broker {
     pub(crate) gate: Gate,
     /// The tag of the managed users in the log, if known. Locked while they change.
     pub(crate) saved_users: tokio::sync::Mutex<Option<String>>,
-    /// `None` disables the early release of leases.
-    liveness: Option<Mutex<Liveness>>,
-    /// Closes the connections over which sidecars have vouched, by their number.
-    sidecar_connections: Mutex<BTreeMap<u64, CancellationToken>>,
+    pub(crate) workers: Arc<WorkerTable>,
     retention: Mutex<RetentionState>,
     port: AtomicU16,
     stop: CancellationToken,
@@ -95,15 +90,16 @@ impl Broker {
             gate.access.register(&mut metrics.registry().lock());
             gate.unread.register(&mut metrics.registry().lock());
         }
+        let workers = Arc::new(WorkerTable::new(config.client_gone_after));
         let open = || {
             let (effective, metrics) = (Arc::clone(&effective_config), Arc::clone(&metrics));
             let options = store_options.clone();
-            Core::open(effective, Arc::clone(&clock), metrics, config.listen_port, options)
+            let workers = Arc::clone(&workers);
+            Core::open(effective, Arc::clone(&clock), metrics, workers, config.listen_port, options)
         };
         // Damage to the index may show only when its rows are read. Reopening rebuilds it.
         let can_rebuild = || store_options.objects.is_none() && store_options.index_is_damaged();
         let core = open().or_else(|error| if can_rebuild() { open() } else { Err(error) })?;
-        let liveness = sidecars::watch(&config, core.state.now(), &core);
         let retention = Mutex::new(RetentionState::restore(&core.retention)?);
         let clients = Mutex::new(restore_consumers(&config, &core)?);
         let users = crate::users::load(core.state.store())?;
@@ -128,8 +124,7 @@ impl Broker {
             absent_keys: Default::default(),
             saved_users: tokio::sync::Mutex::new(Some(users.tag().to_owned())),
             gate,
-            liveness,
-            sidecar_connections: Mutex::default(),
+            workers,
             retention,
             stop: CancellationToken::new(),
         };
@@ -327,6 +322,7 @@ impl Broker {
             Arc::clone(&self.effective_config),
             Arc::clone(&self.clock),
             Arc::clone(&self.metrics),
+            Arc::clone(&self.workers),
             port,
             options,
         ) {

@@ -12,7 +12,7 @@
 //! - `overrides`, `rates`: configuration that tools have set; sampled counters for tools
 //! - `resume`: the remoting consumers of the log's previous owner
 //! - [`core`]: topics, delivery, delays, transactions, dead letters and retention
-//! - `clients`: connected clients and their liveness
+//! - `clients`: connected clients
 //! - [`waybill_store`]: the segmented log and its index, group commit and recovery
 //! - [`rows`]: every row on disk
 
@@ -46,7 +46,6 @@ mod users;
 mod verify;
 
 pub use broker::Broker;
-pub use clients::liveness::ExpiredClients;
 pub use config::{BrokerConfig, FlushDiskType, TlsServerMode};
 pub use error::BrokerError;
 pub use metrics::Metrics;

@@ -119,9 +119,7 @@ impl Broker {
         let (mut watch, mut writes) = (OutageWatch::default(), WriteWatch::default());
         loop {
             let delay = writes.sample(self.core().state.store());
-            if self.core().settle.watch_outage(&mut watch, delay) {
-                self.offer_leases_again();
-            }
+            self.core().settle.watch_outage(&mut watch, delay);
             self.core().receive.save_limits();
             tokio::select! {
                 () = self.stopping().cancelled() => return,

@@ -89,7 +89,7 @@ impl Collector for StoreMetrics {
         let metric =
             encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
         ConstGauge::new(full).encode(metric)?;
-        let watched = i64::try_from(broker.clients_watched()).unwrap_or(i64::MAX);
+        let watched = i64::try_from(broker.workers.lock().count_watched()).unwrap_or(i64::MAX);
         let help = "Sidecar clients watched for liveness";
         let metric = encoder.encode_descriptor(
             "waybill_broker_clients_watched",

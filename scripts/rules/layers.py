@@ -35,7 +35,7 @@ CORE_ROWS: Rows = [
     ["settle"],
     ["append"],
     ["state"],
-    ["ends"],
+    ["ends", "workers"],
     ["ledger"],
 ]
 CORE_FILES = ("core/mod.rs", "core/open.rs")
@@ -49,6 +49,7 @@ CORE_HOMES: Homes = {
     "Appender": ("core/append/",),
     "State": ("core/state/",),
     "JobNotes": ("core/ends/",),
+    "Workers": ("core/workers/",),
     "Ledger": ("core/ledger/",),
 }
 END_HOMES = ("core/ends/", "rows/")

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use waybill_protocol::internal::members::HEARTBEAT_PERIOD_MS;
+
 /// Maximum messages per SendMessage. The 4 MiB of a batch in Apache's broker cannot have so many.
 pub const SEND_MESSAGES: usize = 32 * 1_024;
 
@@ -87,7 +89,7 @@ pub const DEPARTURE_SCAN_MS: u64 = 500;
 /// Lower bound of the liveness report interval, which is a third of the broker's `clientGoneAfter`.
 pub const VOUCH_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of the liveness report interval.
-pub const VOUCH_PERIOD_MAX: Duration = Duration::from_secs(10);
+pub const VOUCH_PERIOD_MAX: Duration = Duration::from_millis(HEARTBEAT_PERIOD_MS.unsigned_abs());
 /// Timeout for discovering new brokers before a liveness report goes to the known ones.
 pub const VOUCH_LOOKUP: Duration = Duration::from_millis(500);
 /// Timeout of a liveness report.

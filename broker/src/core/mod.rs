@@ -11,7 +11,7 @@
 //! | `settle` | [`Settler`] | ends and changes of leases |
 //! | `append` | [`Appender`] | sends, delays and transactions |
 //! | `state` | [`State`] | the store and the shared tables |
-//! | `ends` | | the records of a job's end, and what they mean |
+//! | `ends`, `workers` | | the records of a job's end; whether a worker is there |
 //! | `ledger` | [`ledger::Ledger`] | the leases of one group on one topic; pure |
 //!
 //! Every change updates memory first and submits its batch under the same lock, so the log has the
@@ -28,6 +28,7 @@ pub(crate) mod receive;
 pub mod retention;
 pub(crate) mod settle;
 pub mod state;
+pub(crate) mod workers;
 
 use std::sync::Arc;
 
@@ -49,7 +50,6 @@ pub use manage::Manager;
 pub(crate) use manage::cancel::JobSelector;
 pub use manage::redrive::Redrive;
 pub use manage::reset::{Reset, ResetTo};
-pub(crate) use manage::transfer::TRANSFER_HOLDER;
 pub(crate) use open::store_options;
 pub use receive::Receiver;
 pub use receive::cluster::ClusterView;
@@ -68,6 +68,7 @@ pub use state::State;
 pub(crate) use state::filter::Filter;
 pub use state::floor::UnreadCount;
 pub use state::positions::Match;
+pub use workers::ExpiredWorker;
 
 /// The state of a broker, in memory and on disk.
 ///
@@ -86,8 +87,8 @@ pub use state::positions::Match;
 /// The lock of the stall watches comes before all of them.
 ///
 /// The timer's lock is never combined with any of these. The lookup maps are locked only briefly;
-/// among them, `ledgers` comes before `subscribed` and `topics`. The broker's table of liveness may
-/// be locked under any of these, and its holder takes none of them.
+/// among them, `ledgers` comes before `subscribed` and `topics`. The table of workers may be locked
+/// under any of these, and its holder takes none of them.
 pub struct Core {
     /// The store, and the tables that all layers share.
     pub state: Arc<State>,

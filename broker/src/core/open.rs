@@ -11,10 +11,12 @@ use super::append::Appender;
 use super::inspect::Inspector;
 use super::ledger::{LaneRow, Lease, Ledger, QueuePosition};
 use super::manage::Manager;
+use super::manage::transfer::TRANSFER_HOLDER;
 use super::receive::Receiver;
 use super::retention::Retainer;
 use super::settle::Settler;
 use super::state::group_topic::GroupTopic;
+use super::state::workers::WorkerTable;
 use super::state::{State, StoredLeases};
 use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
@@ -46,10 +48,11 @@ impl Core {
     ///
     /// # Errors
     /// The store is locked, damaged or unreadable, or has rows of a newer version.
-    pub fn open(
+    pub(crate) fn open(
         config: EffectiveConfig,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
+        workers: Arc<WorkerTable>,
         port: u16,
         options: Options,
     ) -> Result<Self, BrokerError> {
@@ -93,7 +96,7 @@ impl Core {
         }
         holders.extend(stranded.iter().map(|it| it.lease.holder));
         let leases = StoredLeases { holders, latest_ms: latest_ms(&rows) };
-        let state = Arc::new(State::new(config, clock, metrics, port, store, &leases)?);
+        let state = Arc::new(State::new(config, clock, metrics, workers, port, store, &leases)?);
         let append = Arc::new(Appender::new(&state)?);
         let settle = Arc::new(Settler::new(&state, &append));
         let receive = Arc::new(Receiver::new(&state, &settle)?);
@@ -114,8 +117,8 @@ impl Core {
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
-        core.settle.cut_off_restored(stranded);
-        core.settle.restore_sessions();
+        // The death of a transfer would be blamed on its messages.
+        core.settle.restore_workers(stranded, TRANSFER_HOLDER);
         core.state.save_lease_clock(false);
         Ok(core)
     }

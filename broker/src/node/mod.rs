@@ -76,11 +76,11 @@ impl Node {
         Ok(Self(Logs::Objects(Host::new(Gate::load(config)?, objects, clock)?)))
     }
 
-    /// Gives the `slow` holders of a volume's leases the time that gRPC takes to reconnect. Call it
-    /// before serving, if their sidecar was away with the broker.
-    pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
+    /// Gives RocketMQ's clients with a volume's leases the time that gRPC takes to reconnect. Call
+    /// it before serving, if their sidecar was away with the broker.
+    pub fn wait_for_reconnects(&self) {
         if let Logs::Volume(broker) = &self.0 {
-            broker.wait_for_reconnects(slow);
+            broker.wait_for_reconnects();
         }
     }
 

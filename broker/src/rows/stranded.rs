@@ -5,7 +5,7 @@
 //! Value: version 1 · since i64 · time left i64 · length u8 · client id · the value of the lease
 //! ```
 //!
-//! The top bit of the version says that a sidecar saw the client depart.
+//! The top bit of the version says that the client's own sidecar has lost it.
 //!
 //! Versions that do not know these rows ignore them. A row counts only while its delivery is the
 //! job's latest, so one that such a version has left behind does no harm.
@@ -17,7 +17,7 @@ use super::note::JobKey;
 
 pub(crate) const STRANDED: &[u8] = b"stranded/";
 const VERSION: u8 = 1;
-const DEPARTED: u8 = 0x80;
+const LOST: u8 = 0x80;
 
 /// A lease as it was when its holder was cut off.
 #[derive(Clone, Debug)]
@@ -27,13 +27,13 @@ pub(crate) struct StrandedLease {
     /// The start of the outage.
     pub(crate) since_ms: i64,
     pub(crate) left_ms: i64,
-    pub(crate) has_departed: bool,
+    pub(crate) is_lost: bool,
     pub(crate) lease: LeaseRecord,
 }
 
 impl StrandedLease {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut value = vec![if self.has_departed { VERSION | DEPARTED } else { VERSION }];
+        let mut value = vec![if self.is_lost { VERSION | LOST } else { VERSION }];
         value.extend([self.since_ms, self.left_ms].map(i64::to_be_bytes).as_flattened());
         // The table of holders has no longer ids.
         value.push(u8::try_from(self.client.len()).unwrap_or(u8::MAX));
@@ -43,7 +43,7 @@ impl StrandedLease {
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
-        let (head, rest) = value.split_first().filter(|it| it.0 & !DEPARTED == VERSION)?;
+        let (head, rest) = value.split_first().filter(|it| it.0 & !LOST == VERSION)?;
         let (since, rest) = rest.split_first_chunk()?;
         let (left, rest) = rest.split_first_chunk()?;
         let (length, rest) = rest.split_first()?;
@@ -53,7 +53,7 @@ impl StrandedLease {
             client: str::from_utf8(client).ok()?.into(),
             since_ms: i64::from_be_bytes(*since).clamp(0, MAX_MS),
             left_ms: i64::from_be_bytes(*left).clamp(0, MAX_MS),
-            has_departed: head & DEPARTED != 0,
+            is_lost: head & LOST != 0,
             lease: read_lease(key.strip_prefix(STRANDED)?, lease).ok()?.lease,
         })
     }

@@ -16,8 +16,8 @@ use waybill_protocol::remoting::{
 use super::pop::number;
 use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
-use crate::core::ledger::outage::SignOfWork;
 use crate::core::ledger::{LeaseChange, LeaseEvent};
+use crate::core::workers::SignOfWork;
 use crate::core::{DeliveryRef, Effect, Obstacle};
 use crate::error::BrokerError;
 use crate::limits;

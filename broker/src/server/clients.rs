@@ -7,15 +7,14 @@ use waybill_protocol::internal::members::{MEMBERS_VERSION, SidecarReport};
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{
-    Command, ConfirmedDeliveries, ConsumerList, GetConsumerListByGroupRequestHeader, Handover,
-    HeartbeatData, JsonBody, Language, SILENT, UnregisterClientRequestHeader, VouchAnswer,
-    VouchRequest, WrongKeyReport,
+    Command, ConfirmedDeliveries, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData,
+    JsonBody, Language, SILENT, UnregisterClientRequestHeader, WrongKeyReport,
 };
 
 use super::{HandlerResult, Peer, bounded_body, is_from_rocketmq, ok, ok_json};
 use crate::Broker;
 use crate::clients::registry::{Client, Clients, is_broadcasting};
-use crate::core::state::members::Reporter;
+use crate::core::workers::ReportSource;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -111,37 +110,30 @@ pub(super) fn consumers(broker: &Broker, peer: &Peer, command: &Command) -> Hand
 }
 
 pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let SidecarReport { liveness, member_list, reached_ms } = command.json()?;
-    let VouchRequest { clients: body, addresses } = liveness;
+    let report: SidecarReport = command.json()?;
+    let body = &report.liveness.clients;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));
     }
-    let count = body.alive.len() + body.gone.len().max(reached_ms.len()) + body.left.len();
+    let count = body.alive.len() + body.gone.len().max(report.reached_ms.len()) + body.left.len();
     if count > limits::VOUCHES_PER_REQUEST_MAX {
         let max = limits::VOUCHES_PER_REQUEST_MAX;
         return Err(BrokerError::InvalidParameter(format!(
             "{count} clients in one request, the limit is {max}"
         )));
     }
-    let silent = command.ext.get(SILENT).is_some();
-    let elsewhere = broker.vouch(peer, &body, silent, reached_ms)?;
-    broker.record_returns(command, body.alive.iter().map(String::as_str));
-    if let Some(list) = &member_list {
-        broker.record_members(command, list);
-    }
-    broker.locate_clients(peer, &addresses);
-    if let Some(limit_ms) = command.ext.get(WORK_LIMIT).and_then(|text| text.parse().ok()) {
-        broker.record_work_limit(&body.alive, limit_ms);
-    }
-    let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
-    let answer = VouchAnswer { elsewhere, client_gone_after };
-    let from = Reporter { sidecar: &body.sidecar_id, connection: peer.connection };
-    let version =
-        broker.core().state.members.lock().reported.record(broker.now(), from, member_list);
-    let mut response = ok_json(&Handover { answer, ..broker.leases_to_adopt(&body) });
-    match version {
-        Some(version) => response.ext.set_number(MEMBERS_VERSION, version),
-        None => warn!(sidecar = from.sidecar, "too many members; inferring them from their pops"),
+    let source = ReportSource {
+        connection: peer.connection,
+        closed: peer.closed.clone(),
+        address: if peer.connection == 0 { None } else { Some(peer.address.ip()) },
+        started_ms: broker.sidecar_start_ms(command),
+        work_limit_ms: command.ext.get(WORK_LIMIT).and_then(|text| text.parse().ok()),
+        is_silence: command.ext.get(SILENT).is_some(),
+    };
+    let (handover, version) = broker.core().settle.apply_report(&source, report)?;
+    let mut response = ok_json(&handover);
+    if let Some(version) = version {
+        response.ext.set_number(MEMBERS_VERSION, version);
     }
     Ok(response)
 }

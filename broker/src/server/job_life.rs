@@ -16,7 +16,7 @@ use super::job_memory::{charge_wait, encode, payload_bytes};
 use super::jobs::names;
 use super::{HandlerResult, ok, ok_json, optional_number, required_field, required_number};
 use crate::core::inspect::job_status::StatusQuery;
-use crate::core::ledger::outage::SignOfWork;
+use crate::core::workers::SignOfWork;
 use crate::core::{DeliveryRef, Effect, WorkerReport};
 use crate::error::BrokerError;
 use crate::limits::BATCH_BODY_BYTES_MAX;

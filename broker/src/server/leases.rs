@@ -14,9 +14,9 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, bounded_body, ok, ok_json, optional_number, selector_field};
 use crate::Broker;
+use crate::core::LeaseQuery;
 use crate::core::ledger::DeliveryRef;
-use crate::core::ledger::outage::SignOfWork;
-use crate::core::{ClientDirectory as _, LeaseQuery};
+use crate::core::workers::SignOfWork;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -46,8 +46,7 @@ pub(super) fn sync_sessions(broker: &Broker, command: &Command) -> HandlerResult
         if jobs >= limits::LEASE_LIST_MAX {
             break;
         }
-        let is_connected = broker.is_alive(&known.client);
-        if let Some(state) = core.settle.session_state(known, is_connected) {
+        if let Some(state) = core.settle.session_state(known) {
             jobs += state.leases.len() + state.stops.len();
             updates.sessions.push(state);
         }
@@ -102,7 +101,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let checked = leases.first().filter(|_| query.offset.is_some());
     let ends_in_ms = checked.and_then(|it| core.state.client_ends_in_ms(&it.group, &it.holder));
     let answer = LeaseList {
-        watched: broker.vouched_for(leases.iter().map(|lease| lease.holder.as_str())),
+        watched: broker.last_heard(leases.iter().map(|lease| lease.holder.as_str())),
         leases,
         truncated,
         now: broker.now(),
@@ -119,7 +118,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     if let Some(members) = core.inspect.revoked_members(&query) {
         answer.ext.set(REVOKED_MEMBERS, serde_json::json!(members).to_string());
     }
-    let back_ms = query.client.and_then(|client| broker.long_outage_end_ms(&client));
+    let back_ms = query.client.and_then(|client| broker.worker(&client)?.long_outage_end_ms);
     back_ms.inspect(|ms| answer.ext.set_number(LONG_OUTAGE_END, *ms));
     ends_in_ms.inspect(|ms| answer.ext.set_number(HOLDER_ENDS_IN_MS, *ms));
     Ok(answer)

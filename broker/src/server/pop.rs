@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use waybill_protocol::handle::TopicType;
 use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::pools::FILLS_BUSY_WORKERS;
-use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::IS_LITE_CONSUMER;
 use waybill_protocol::remoting::codes::{canonical, own, response};
 use waybill_protocol::remoting::pop_info::{
@@ -21,6 +20,7 @@ use waybill_protocol::remoting::{
 use super::group_limits::cluster_view;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
 use crate::Broker;
+use crate::core::workers::WorkerKind;
 use crate::core::{DeliveryRef, Notice, Pop, PopAnswer};
 use crate::error::BrokerError;
 use crate::limits;
@@ -51,16 +51,18 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         slot_epoch: number(command.ext.get(SLOT_EPOCH)),
         cluster: cluster_view(command),
     };
-    if let Some(client) = &pop.client_id {
+    let kind = pop.client_id.as_ref().and_then(|client| {
         broker.record_contact(command, &[client]);
-        broker.client_seen(client);
-    }
+        broker.core().settle.record_receive(client)
+    });
     let answer = if is_from_rocketmq(command) && !pop.is_lite {
         Box::pin(pop_for_rocketmq(broker, peer, &pop, header.init_mode)).await?
     } else {
         broker.core().receive.pop(&pop, &peer.closed).await?
     };
-    if let Some(client) = pop.client_id.as_deref().filter(|id| is_session(id)) {
+    if kind == Some(WorkerKind::Session)
+        && let Some(client) = &pop.client_id
+    {
         let PopAnswer { pop_time_ms, leases_max, ref messages, .. } = answer;
         let deliveries = messages.iter().map(|it| DeliveryRef {
             queue: it.queue,

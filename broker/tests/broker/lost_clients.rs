@@ -1,7 +1,6 @@
 //! When a client dies with its sidecar, its leases are released early, after `clientGoneAfter`.
 
 use crate::support::{Got, Rig, got};
-use waybill_broker::ExpiredClients;
 use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -137,7 +136,7 @@ async fn a_client_that_moves_between_verdict_and_release_keeps_its_renewed_lease
     assert_eq!(pass(&rig, 29).await, 0);
     rig.clock.advance(1_000);
     let gone = rig.broker.expired_clients();
-    assert_ne!(gone, ExpiredClients::default());
+    assert_eq!(gone.len(), 1);
     assert_eq!(offer(&rig, "new", "c").await.leases.len(), 1);
     assert_eq!(change_by(&rig, &got[0], "renewal").await, response::SUCCESS);
     assert_eq!(rig.broker.release_expired(gone).await.unwrap(), 0);

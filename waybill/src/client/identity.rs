@@ -14,11 +14,6 @@ const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
 /// The purpose of the client of `waybill work`.
 pub(crate) const WORK: &str = "work";
 
-/// Returns whether a client id is that of a `waybill work`.
-pub(crate) fn is_worker(id: &str) -> bool {
-    id.split('@').any(|part| part.strip_prefix("waybill-") == Some(WORK))
-}
-
 /// Returns this machine's name, reduced to what a client id can carry.
 fn host_name() -> Option<String> {
     let mut name = waybill_ops::platform::host_name()?;

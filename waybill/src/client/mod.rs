@@ -21,7 +21,7 @@ use waybill_protocol::grpc::v2;
 
 pub(crate) use error::CallError;
 pub(crate) use http1::Http1Client;
-pub(crate) use identity::{MessageIds, WORK, is_worker};
+pub(crate) use identity::{MessageIds, WORK};
 pub(crate) use jobs::{SeenJob, segment};
 pub(crate) use push::{Delivery, PushConsumer};
 pub(crate) use send_job::JobOptions;

@@ -170,8 +170,8 @@ impl Args {
             warn_if_open(address, sidecar_config.get().authentication_enabled);
         }
         let broker = embedded::open((*broker_config.get()).clone(), &self.data_dir)?;
-        // The sidecar was away too. `waybill work` is back within a second, unlike gRPC's clients.
-        broker.wait_for_reconnects(&|client| !crate::client::is_worker(client));
+        // The sidecar was away too.
+        broker.wait_for_reconnects();
         let broker_ports = BrokerPorts::with_aliases(ports.broker, &broker_config.get());
         let name_server = broker_ports.name_server();
         let object_store = broker_config.get().object_store_url.clone();

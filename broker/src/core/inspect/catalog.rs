@@ -8,7 +8,6 @@ use waybill_protocol::remoting::inspect::{
     TopicPage, TopicsQuery,
 };
 
-use super::members::ClientDirectory;
 use super::{Inspector, PAGE_MAX};
 use crate::core::ledger::census::{RecountBudget, RowKind, Tally};
 use crate::core::state::group_topic::max_attempts;
@@ -68,11 +67,7 @@ impl Inspector {
     }
 
     /// Lists the members of a group, and the other clients that have its leases.
-    pub(crate) fn group_detail(
-        &self,
-        name: &str,
-        directory: &dyn ClientDirectory,
-    ) -> Result<GroupDetail, BrokerError> {
+    pub(crate) fn group_detail(&self, name: &str) -> Result<GroupDetail, BrokerError> {
         let (group, now) = (self.state.group(name)?, self.state.now());
         let (max_attempts, mut budget) = (max_attempts(&group), RecountBudget::PAGE);
         let mut holders: BTreeMap<u32, Tally> = BTreeMap::new();
@@ -98,14 +93,14 @@ impl Inspector {
         for (holder, tally) in holders.into_iter().take(PAGE_MAX) {
             let id = self.state.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
             let client = GroupClient {
-                member: directory.is_alive(&id),
+                member: self.state.workers.lock().is_connected(&id),
                 leases: tally.live - tally.waiting,
                 oldest_lease: tally.oldest_ms,
                 ..GroupClient::default()
             };
             clients.insert(id, client);
         }
-        let members = self.members_of(&group, directory);
+        let members = self.members_of(&group);
         for (id, member) in &members {
             let client = clients.entry(id.clone()).or_default();
             client.member = true;

@@ -16,9 +16,9 @@ use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ends::{self, End, Job, JobFacts, JobSignals};
 use crate::core::ledger::MessageRef;
-use crate::core::ledger::outage::SidecarLink;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::positions::Match;
+use crate::core::workers::SidecarLink;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
@@ -121,8 +121,7 @@ impl Inspector {
     /// Returns whether a caller may be back from an outage before the worker of its failed job.
     fn may_resume(&self, group: u32, topic: u32, job: Job, sidecar: SidecarLink) -> bool {
         let (key, now_ms) = (self.state.notes.open(group, topic).key(job), self.state.now());
-        let is_awaited =
-            self.state.outages.read().is_some_and(|it| it.is_awaited(key, sidecar, now_ms));
+        let is_awaited = self.state.workers.lock().is_awaited(now_ms, key, sidecar);
         // The worker may have returned since the end was read.
         is_awaited || self.is_open(group, topic, job)
     }

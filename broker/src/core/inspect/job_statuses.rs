@@ -16,7 +16,7 @@ use waybill_store::{Keyspace, Location, Lookup};
 use super::Inspector;
 use super::job_status::{RECHECK, StatusQuery};
 use crate::core::ends::Job;
-use crate::core::ledger::outage::SidecarLink;
+use crate::core::workers::SidecarLink;
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 

@@ -96,7 +96,7 @@ impl Inspector {
         clients: &dyn ClientDirectory,
     ) -> MemberLoads {
         let (now_ms, name) = (self.state.now(), &group.config.group_name);
-        let mut members = self.members_of(group, clients);
+        let mut members = self.members_of(group);
         let failing = self.mark_failing(group_topics, &mut members);
         let mut leases = LeaseCounts::new();
         for (holder, count) in self.leases_by_holder(group, group_topics) {
@@ -112,7 +112,8 @@ impl Inspector {
         loads.add_anonymous(unlisted.count(), slots, leases.remove("").unwrap_or(0));
         for (id, leases) in leases {
             // An older sidecar's busy worker is known only by its leases after a broker's restart.
-            let load = MemberLoad { is_connected: clients.is_alive(&id), slots, leases };
+            let is_connected = self.state.workers.lock().is_connected(&id);
+            let load = MemberLoad { is_connected, slots, leases };
             loads.add(&id, load, Some(MemberInterest::default()));
         }
         let mut topics = self.state.members.lock().inferred.polled_topics(now_ms, name);

@@ -12,9 +12,6 @@ use crate::rows::group::GroupInfo;
 
 /// The broker's knowledge of clients, which the core lacks.
 pub(crate) trait ClientDirectory {
-    /// Returns whether a client is known to live, even if it is too busy to poll.
-    fn is_alive(&self, client: &str) -> bool;
-
     /// Returns the remoting consumers that send heartbeats for a group, whether they pop or pull.
     fn registered(&self, group: &str) -> Vec<String>;
 }
@@ -49,15 +46,12 @@ impl Inspector {
     }
 
     /// Reads a group from the table of members, and applies its slots and drains.
-    pub(super) fn members_of(
-        &self,
-        group: &GroupInfo,
-        clients: &dyn ClientDirectory,
-    ) -> BTreeMap<String, Member> {
+    pub(super) fn members_of(&self, group: &GroupInfo) -> BTreeMap<String, Member> {
         let (now_ms, name) = (self.state.now(), &group.config.group_name);
         let mut awaited_topics = self.state.members.lock().inferred.polled_topics(now_ms, name);
         awaited_topics.retain(|topic| self.receive.polling(name, topic).is_ok_and(|it| it > 0));
-        let evidence = PollEvidence { is_alive: &|id| clients.is_alive(id), awaited_topics };
+        let is_alive = |id: &str| self.state.workers.lock().is_connected(id);
+        let evidence = PollEvidence { is_alive: &is_alive, awaited_topics };
         let mut members = self.state.members.lock().of_group(now_ms, name, &evidence);
         let most_slots = group_slots(group);
         for (id, member) in &mut members {
@@ -76,7 +70,7 @@ impl Inspector {
     /// Counts a group's members, including the remoting consumers that only send heartbeats.
     pub(crate) fn count_members(&self, name: &str, clients: &dyn ClientDirectory) -> usize {
         let group = self.state.catalog.group(name);
-        let members = group.map(|group| self.members_of(&group, clients)).unwrap_or_default();
+        let members = group.map(|group| self.members_of(&group)).unwrap_or_default();
         let registered = clients.registered(name);
         members.len() + registered.iter().filter(|id| !members.contains_key(*id)).count()
     }
@@ -88,7 +82,7 @@ impl Inspector {
         clients: &dyn ClientDirectory,
     ) -> BTreeSet<String> {
         let Some(group) = self.state.catalog.group(name) else { return BTreeSet::new() };
-        let mut members = self.members_of(&group, clients);
+        let mut members = self.members_of(&group);
         members.retain(|_, member| !is_remoting(member));
         for id in clients.registered(name) {
             members.remove(&id);

@@ -37,7 +37,7 @@ pub struct Facts {
     /// Whether the store accepts dead letters. If not, exhausted messages stay.
     pub may_dead_letter: bool,
     /// Present if the receiving client is just back from an outage.
-    pub spared: Option<Box<SparedJobs>>,
+    pub spared: Option<std::sync::Arc<dyn SparedJobs>>,
     /// The retries that the receiving client, after its failures, leaves to others.
     pub left_retries: Option<LeftRetries>,
 }

@@ -135,7 +135,7 @@ impl<'a> LockedUsage<'a> {
         let reserved = facts
             .spared
             .as_ref()
-            .map(|it| receiver.ended_leases(resolved.group.id, &limits, Some(it)).reserved)
+            .map(|it| receiver.ended_leases(resolved.group.id, &limits, Some(&**it)).reserved)
             .unwrap_or_default();
         Self { receiver, resolved, limits, cluster, reserved, limiter, lock: None }
     }

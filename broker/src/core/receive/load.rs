@@ -124,7 +124,7 @@ impl Receiver {
         let topics = Arc::clone(&limiter.waiters.topics.lock());
         let _no_returns = limiter.waiters.counts.lock();
         let ended =
-            self.ended_leases(group, limits, self.state.outages.spared_by(client).as_deref());
+            self.ended_leases(group, limits, self.state.workers.spared_by(client).as_deref());
         let mut key_leases = Vec::new();
         if by_key {
             let mut sums = self.state.key_leases_of(&topics, None);
@@ -156,7 +156,7 @@ impl Receiver {
         demand.precedence.levels = cluster.and_then(|cluster| cluster.levels);
         demand.precedence.new_first = query.new_first;
         let mut facts = self.facts(group, topic);
-        if let Some(spared) = self.state.outages.spared_by(client) {
+        if let Some(spared) = self.state.workers.spared_by(client) {
             self.spare(&resolved.group_topic, spared, &mut facts);
         }
         let mut allowance = Allowance::from(facts);

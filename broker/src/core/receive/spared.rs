@@ -1,12 +1,13 @@
 //! Keeps a client that is back from an outage out of the way of those that are still reconnecting.
 
+use std::sync::Arc;
+
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::Receiver;
-use crate::core::ledger::outage::SparedJobs;
-use crate::core::ledger::{Facts, Lease, Ledger};
+use crate::core::ledger::{Facts, Lease, Ledger, SparedJobs};
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::note::JobKey;
 
@@ -20,12 +21,12 @@ struct EndedJob {
 impl Receiver {
     /// Adds to `facts` what such a client leaves alone.
     #[cold]
-    pub(super) fn spare(&self, of: &GroupTopic, spared: Box<SparedJobs>, facts: &mut Facts) {
+    pub(super) fn spare(&self, of: &GroupTopic, spared: Arc<dyn SparedJobs>, facts: &mut Facts) {
         // Unlike a row, a dead letter does not hold back its successors.
         if self.state.keeps_order(of)
             && let Some(ledger) = of.open_ledger()
             && self
-                .ended_jobs(of, &ledger, Some(&spared))
+                .ended_jobs(of, &ledger, Some(&*spared))
                 .iter()
                 .any(|it| it.is_dead_letter && it.is_spared)
         {
@@ -39,20 +40,22 @@ impl Receiver {
         &self,
         group: u32,
         limits: &GroupLimits,
-        spared: Option<&SparedJobs>,
+        spared: Option<&dyn SparedJobs>,
     ) -> EndedLeases {
         let mut ended = EndedLeases::default();
-        if limits.max_leases.or(limits.max_key_leases).is_none() || !self.settle.has_cut_off() {
+        if limits.max_leases.or(limits.max_key_leases).is_none()
+            || !self.state.workers.is_anybody_away()
+        {
             return ended;
         }
         for of in self.state.group_topics_of(group) {
             let Some(mut ledger) = of.open_ledger() else { continue };
             for EndedJob { job, is_spared, is_dead_letter } in self.ended_jobs(&of, &ledger, spared)
             {
-                let known = self.state.outages.read().and_then(|it| it.letters.get(&job).copied());
+                let known = self.state.workers.lock().stranded.letters.get(&job).copied();
                 let key = known.unwrap_or_else(|| self.state.fairness_key(&of, &mut ledger, job));
                 if is_dead_letter && known.is_none() {
-                    self.state.outages.update(|table| table.letters.insert(job, key));
+                    self.state.workers.lock().stranded.letters.insert(job, key);
                 }
                 let count = if is_spared { &mut ended.reserved } else { &mut ended.others };
                 count.add(limits.max_key_leases.and(key));
@@ -65,20 +68,21 @@ impl Receiver {
         &self,
         of: &GroupTopic,
         ledger: &Ledger,
-        spared: Option<&SparedJobs>,
+        spared: Option<&dyn SparedJobs>,
     ) -> Vec<EndedJob> {
-        let Some(table) = self.state.outages.read() else { return Vec::new() };
+        let copies = self.state.workers.lock().stranded.range(of.jobs());
+        let is_known_letter = |job| self.state.workers.lock().stranded.letters.contains_key(&job);
         let now_ms = self.state.now();
-        let ended = table.leases_in(of.jobs()).filter_map(|stranded| {
+        let ended = copies.iter().filter_map(|stranded| {
             let (job, before) = (stranded.job, Lease::restore(stranded.lease));
             let row = ledger.get(job.queue.queue, job.offset);
             let is_spared = spared.is_some_and(|it| it.contains(row.unwrap_or(&before), now_ms));
             let may_return = match row {
                 Some(row) => !row.is_leased(now_ms) && row.is_stranded_since(&before),
                 // It is likely a poison job, and would keep the leases of others from going back.
-                None if !is_spared && stranded.has_departed => false,
+                None if !is_spared && stranded.is_lost => false,
                 // Only a reservation keeps others waiting, and so must be up to date.
-                None if !is_spared && table.letters.contains_key(&job) => true,
+                None if !is_spared && is_known_letter(job) => true,
                 None => of.notes.is_end_open(&self.state.store, (job.queue.queue, job.offset)),
             };
             may_return.then_some(EndedJob { job, is_dead_letter: row.is_none(), is_spared })

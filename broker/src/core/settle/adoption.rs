@@ -3,19 +3,17 @@
 use std::collections::HashMap;
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
-use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries, GroupOverrides, Handover};
+use waybill_protocol::remoting::{
+    AdoptableLease, ConfirmedDeliveries, GroupOverrides, Handover, VouchBody,
+};
 
 use super::Settler;
-use crate::clients::liveness::MovedClient;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::workers::{ADOPTION_MS, Arrival};
 use crate::error::BrokerError;
 use crate::limits;
 use waybill_store::{Admit, QueueKey};
-
-/// Leases this close to their deadline are offered again. Sidecars vouch at least twice in that
-/// time, which makes up for a lost response and for a sidecar that died while sharing the client.
-pub(super) const OFFER_AGAIN_MS: i64 = 25_000;
 
 impl Settler {
     /// Makes deliveries adoptable. Those that have ended or changed meanwhile are skipped.
@@ -50,13 +48,28 @@ impl Settler {
         Ok(())
     }
 
-    /// Lists the most urgent leases to adopt and sets each client's `has_leases`. Scans all leases.
-    pub(crate) fn leases_to_adopt(&self, clients: &mut [MovedClient]) -> Handover {
-        let mut by_holder: HashMap<u32, &mut MovedClient> = HashMap::new();
-        for client in clients {
-            let number =
-                self.state.holders.numbers(std::slice::from_ref(&client.id)).into_iter().next();
-            by_holder.extend(number.map(|number| (number, client)));
+    /// Returns the leases that a sidecar should adopt for the workers that it has just reported.
+    pub(super) fn leases_to_adopt(&self, report: &VouchBody) -> Handover {
+        let workers = &self.state.workers;
+        let now_ms = self.state.now();
+        let ids = report.alive.iter();
+        let mut arrivals: Vec<_> =
+            ids.filter_map(|id| workers.lock().arrival(now_ms, &report.sidecar_id, id)).collect();
+        let handover = self.offer_leases(&mut arrivals);
+        for arrival in arrivals.iter().filter(|arrival| !arrival.has_leases) {
+            workers.lock().end_arrival(arrival);
+        }
+        handover
+    }
+
+    /// Lists the most urgent leases to adopt and sets each worker's `has_leases`. Scans all leases.
+    fn offer_leases(&self, arrivals: &mut [Arrival<'_>]) -> Handover {
+        let mut by_holder = HashMap::new();
+        for arrival in arrivals {
+            let holder = self.state.holders.find(Some(arrival.id));
+            if holder != 0 {
+                by_holder.insert(holder, arrival);
+            }
         }
         if by_holder.is_empty() {
             return Handover::default();
@@ -75,7 +88,9 @@ impl Settler {
                     && lease.pop_time_ms <= client.shared_until_ms
                 {
                     client.has_leases = true;
-                    let is_due = client.is_new || lease.deadline_ms() - now <= OFFER_AGAIN_MS;
+                    // A second offer makes up for a lost response, and for a sidecar that died
+                    // while it shared the worker.
+                    let is_due = client.is_new || lease.deadline_ms() - now <= ADOPTION_MS;
                     if is_due && lease.is_adoptable() {
                         offers.push((group_topic, queue, offset, *lease));
                     }

@@ -52,7 +52,8 @@ impl Edit<'_> {
         let lease = self.ledger.get(queue, offset).filter(|it| it.pop_time_ms == pop_time_ms);
         let Some(&lease) = lease else { return };
         if lease.state == LeaseState::Released(TimedOut)
-            && let Some(job) = state.sessions.lock().job((of.job(queue, offset), pop_time_ms))
+            && let Some(job) =
+                state.workers.lock().session_job((of.job(queue, offset), pop_time_ms))
         {
             job.is_timed_out = true;
         }

@@ -1,6 +1,5 @@
-//! Gives stranded leases back to their holders.
+//! Gives stranded leases back to their workers.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use waybill_protocol::job::CHECKPOINT;
@@ -10,16 +9,15 @@ use waybill_schedule::{LeaseLimits, Usage};
 use waybill_store::{Admit, Batch};
 
 use super::Settler;
-use super::adoption::OFFER_AGAIN_MS;
 use super::ends::NO_ATTEMPT_LEFT;
 use crate::core::ends::Letter;
-use crate::core::ledger::outage::{Comeback, Reconnect, SignOfWork};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::readmission::ReturningLease;
 use crate::core::state::record::record_changes;
+use crate::core::workers::{Interruption, SignOfWork, deadline};
 use crate::rows::note::{JobKey, JobNote};
 use crate::rows::stranded::StrandedLease;
 
@@ -34,116 +32,116 @@ struct OutageFailure {
 }
 
 impl Settler {
-    /// Ends a client's outage, if it has one. Returns its comeback if it had leases.
-    ///
-    /// The client stays cut off until its leases are back, so that no pop slips in between.
-    pub(crate) fn end_absence(&self, id: &str, sidecar_ms: Option<i64>) -> Option<Comeback> {
-        let (absence, leases) = {
-            let table = self.state.outages.read()?;
-            (table.absence(id)?, table.leases_of(id))
-        };
-        self.state.store.admit(Admit::State).ok()?;
-        let comeback = Comeback { absence, sidecar_ms, back_ms: self.state.now() };
-        self.reinstate(&leases, |stranded, row| {
-            let before = Lease::restore(stranded.lease);
-            let until_ms = match row {
-                // A pop may announce a return, but only a vouch adopts.
-                _ if before.is_adoptable() => return Some(comeback.back_ms + OFFER_AGAIN_MS),
-                // A simple consumer fails a job by letting its lease expire, and a second expiry
-                // would show the readers of the dead-letter topic a second letter.
-                None if absence.reconnect == Reconnect::Backoff => return None,
-                Some(row) if row.is_released() => comeback.back_ms + stranded.left_ms,
-                _ => comeback.deadline_ms(stranded.left_ms),
-            };
-            // After a reboot with an earlier date, the comeback may lie before the outage began.
-            Some(until_ms.max(before.deadline_ms()))
-        });
-        self.state.outages.update(|table| table.remove_client(id, Some(comeback)));
-        (!leases.is_empty()).then_some(comeback)
+    /// Records a request that a sidecar, which started at `sidecar_ms`, makes for a worker.
+    pub(crate) fn record_call(&self, id: &str, sidecar_ms: i64) {
+        let is_proof = self.state.workers.lock().is_proven_by_calls(id);
+        if is_proof {
+            self.end_absence(id, Some(sidecar_ms));
+        }
     }
 
-    /// Lets those of these deliveries go on that an outage has ended. Returns their holders.
+    /// Gives a worker its leases back, if it was away.
+    pub(super) fn end_absence(&self, id: &str, sidecar_ms: Option<i64>) {
+        let workers = &self.state.workers;
+        if !workers.is_anybody_away() {
+            return;
+        }
+        let now_ms = self.state.now();
+        let Some(comeback) = workers.lock().comeback(now_ms, id, sidecar_ms) else { return };
+        if self.state.store.admit(Admit::State).is_ok() {
+            let copies = workers.lock().copies_of(id);
+            self.reinstate(&copies, |copy| Interruption::Return(comeback, copy));
+            workers.lock().end_absence(id, comeback);
+        }
+    }
+
+    /// Lets those of these deliveries go on that an outage has ended.
     pub(crate) fn resume_deliveries(
         &self,
         (group, topic): (&str, &str),
         deliveries: impl Iterator<Item = (DeliveryRef, SignOfWork)>,
-    ) -> Vec<Arc<str>> {
-        let (mut leases, mut ending, mut holders) = (Vec::new(), Vec::new(), Vec::new());
-        if self.state.store.admit(Admit::State).is_ok()
-            && let Ok(Some(of)) = self.state.group_topic_by_name(group, topic)
-            && let Some(table) = self.state.outages.read()
-        {
-            for (DeliveryRef { queue, offset, pop_time_ms }, sign) in deliveries {
-                if let Some(known) = table.lease(of.job(queue, offset))
-                    && known.lease.pop_time_ms == pop_time_ms
-                    && (!known.has_departed || sign.disproves_death_of(&known.client))
-                {
-                    leases.push(known.clone());
-                    ending.extend((sign == SignOfWork::End).then_some(known.job));
-                }
+    ) {
+        let state = &*self.state;
+        let Ok(Some(of)) = state.group_topic_by_name(group, topic) else { return };
+        if state.store.admit(Admit::State).is_err() {
+            return;
+        }
+        let mut copies = Vec::new();
+        let mut ending = Vec::new();
+        for (DeliveryRef { queue, offset, pop_time_ms }, sign) in deliveries {
+            let job = of.job(queue, offset);
+            let Some(copy) = state.workers.lock().copy_at_work(job, pop_time_ms, sign) else {
+                continue;
+            };
+            copies.push(copy);
+            if sign == SignOfWork::End {
+                ending.push(job);
             }
         }
-        let now_ms = self.state.now();
-        self.reinstate(&leases, |stranded, row| {
-            row.is_none_or(|row| !row.is_leased(now_ms)).then(|| {
-                holders.push(Arc::clone(&stranded.client));
-                (now_ms + stranded.left_ms).max(Lease::restore(stranded.lease).deadline_ms())
-            })
-        });
-        // The row does not always show that the holder has given up the job.
-        for job in ending {
-            self.state.outages.update(|table| table.remove_lease(job));
+        let resumed = self.reinstate(&copies, Interruption::Work);
+        let now_ms = state.now();
+        let mut table = state.workers.lock();
+        for copy in resumed {
+            table.offer_leases_of(now_ms, &copy.client);
         }
-        holders
+        // The row does not always show that the worker has given up the job.
+        for job in ending {
+            table.drop_copy(job);
+        }
     }
 
-    /// Lets the leases that are still stranded last to the time that `until_ms` gives.
-    pub(super) fn reinstate(
+    /// Lets the leases that are still stranded go on, as far as limits allow. Returns those that
+    /// were due for more time.
+    fn reinstate<'a>(
         &self,
-        leases: &[StrandedLease],
-        mut until_ms: impl FnMut(&StrandedLease, Option<&Lease>) -> Option<i64>,
-    ) {
-        let ledger_of = |it: &StrandedLease| (it.job.group, it.job.queue.topic);
-        for part in leases.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
+        copies: &'a [StrandedLease],
+        interruption: impl Fn(&'a StrandedLease) -> Interruption<'a>,
+    ) -> Vec<&'a StrandedLease> {
+        let state = &*self.state;
+        let mut due = Vec::new();
+        let ledger_of = |copy: &StrandedLease| (copy.job.group, copy.job.queue.topic);
+        for part in copies.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
             let Some((group, topic)) = part.first().map(ledger_of) else { continue };
-            let Some(of) = self.state.find_group_topic(group, topic) else { continue };
-            let limited = self.state.limit_waiters.find(group).unwrap_or_default();
-            let (mut counts, config) = (limited.counts.lock(), self.state.config.load());
+            let Some(of) = state.find_group_topic(group, topic) else { continue };
+            let config = state.config.load();
+            let limited = state.limit_waiters.find(group).unwrap_or_default();
+            let mut counts = limited.counts.lock();
             let mut usage = self.own_usage(&of);
-            let topics = self.state.group_topics_of(group);
-            let last_pop_ms = topics.iter().filter_map(|it| it.open_ledger()?.last_pop_ms()).max();
+            let topics = state.group_topics_of(group);
+            let last_pop_ms =
+                topics.iter().filter_map(|one| one.open_ledger()?.last_pop_ms()).max();
             let Some(mut ledger) = of.open_ledger() else { continue };
-            let (now_ms, mut changes) = (self.state.now(), Vec::new());
+            let now_ms = state.now();
+            let mut changes = Vec::new();
             let mut has_letter = false;
-            for stranded in part {
-                let job = (stranded.job.queue.queue, stranded.job.offset);
-                let (before, row) =
-                    (Lease::restore(stranded.lease), ledger.get(job.0, job.1).copied());
+            for copy in part {
+                let job = (copy.job.queue.queue, copy.job.offset);
+                let before = Lease::restore(copy.lease);
+                let row = ledger.get(job.0, job.1).copied();
                 if row.is_some_and(|row| !row.is_stranded_since(&before)) {
                     continue;
                 }
-                let running = row.filter(|row| !row.is_released());
-                let least_ms = running.map_or(now_ms, |it| it.deadline_ms().max(now_ms));
-                let Some(ms) = until_ms(stranded, row.as_ref()).filter(|ms| *ms > least_ms) else {
+                let Some(until_ms) = deadline(interruption(copy), row.as_ref(), now_ms) else {
                     continue;
                 };
+                due.push(copy);
                 if row.is_none_or(|row| !row.is_leased(now_ms)) {
                     let key = usage
                         .limits
                         .key
-                        .and_then(|_| self.state.fairness_key(&of, &mut ledger, stranded.job));
-                    let quiet_since_ms =
-                        Some(stranded.since_ms).filter(|ms| last_pop_ms <= Some(*ms));
+                        .and_then(|_| state.fairness_key(&of, &mut ledger, copy.job));
+                    let quiet_since_ms = Some(copy.since_ms).filter(|ms| last_pop_ms <= Some(*ms));
                     let lease = ReturningLease { key, quiet_since_ms };
                     if !counts.readmit(now_ms, &config.broker_name, lease, &mut usage) {
                         continue;
                     }
                 }
-                if row.is_some() {
-                    changes.extend(ledger.reinstate(now_ms, job, (running.unwrap_or(before), ms)));
+                if let Some(row) = row {
+                    let lease = if row.is_released() { before } else { row };
+                    changes.extend(ledger.reinstate(now_ms, job, (lease, until_ms)));
                 } else {
                     has_letter = true;
-                    self.reinstate_last_attempt(&of, &mut ledger, stranded, ms);
+                    self.reinstate_last_attempt(&of, &mut ledger, copy, until_ms);
                 }
             }
             // No need to wait: the next start finds the same leases stranded.
@@ -154,6 +152,7 @@ impl Settler {
                 of.waiters.wake_each_queue();
             }
         }
+        due
     }
 
     /// Returns a group's limits on leases, and this broker's use of them.
@@ -209,7 +208,7 @@ impl Settler {
     ) -> bool {
         let (state, queue) = (&*self.state, job.queue.queue);
         // A send that takes over the unique key removes the lease, under this ledger's lock.
-        if state.outages.read().is_none_or(|table| table.lease(job).is_none()) {
+        if state.workers.lock().stranded.get(job).is_none() {
             return false;
         }
         let ended_at = note.history.last().and_then(|last| last.facts.ended_at).unwrap_or(0);

@@ -212,7 +212,7 @@ impl Settler {
             if let Some(lease) = &letter.lease {
                 state.note_unacknowledged(&mut note, lease);
                 if cause == LetterCause::Attempts && !lease.is_released() {
-                    state.outages.update(|table| table.add_expired(key, *lease));
+                    state.workers.lock().stranded.add_expired(key, *lease);
                 }
             }
         }

@@ -14,15 +14,10 @@ use super::write_watch::{BLOCKED_MS, WriteDelay};
 use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger, LedgerChange};
 use crate::core::state::group_topic::{GroupTopic, lock_all};
 use crate::core::state::record::record_changes;
+use crate::core::workers::{Interruption, Outage, deadline};
 use crate::rows::lease::CHANGE_BYTES_MAX;
 use waybill_store::{Admit, Batch};
 
-/// Time for a sidecar to find the broker again and renew a lease, or for the next one to adopt it.
-pub(super) const MANAGED_GRACE_MS: i64 = 30_000;
-/// Time for a consumer to repeat its own extension or ack.
-const PLAIN_GRACE_MS: i64 = 5_000;
-/// Deadlines are rounded up to this, so that most passes during an outage change nothing.
-const STEP_MS: i64 = 1_000;
 /// The interval at which the time is saved while long jobs run.
 const SAVE_INTERVAL_MS: i64 = 10_000;
 /// The saved time lags by this, because a crash may still swallow the latest deliveries.
@@ -40,47 +35,32 @@ pub(crate) struct OutageWatch {
     checked_ms: i64,
 }
 
-/// A time in which holders could not extend their leases, in lease time.
-#[derive(Debug, Default)]
-struct Outage {
-    since_ms: i64,
-    /// The time up to which an earlier pass has moved the deadlines.
-    passed_ms: Option<i64>,
-    /// A date that has gone back hides the outage, so the step stands in for its length.
-    hidden_ms: i64,
+/// One pass over the leases, during an outage or at its end.
+#[derive(Debug)]
+struct Pass {
+    outage: Outage,
     /// During an outage, rows would pile up, so only its end writes them.
     is_over: bool,
     /// A crash may have swallowed the deliveries after this time.
     saved_ms: Option<i64>,
 }
 
-impl Outage {
+impl Pass {
     /// Returns the events for the leases that were live when the outage began.
     fn events(&self, ledger: &Ledger, now_ms: i64) -> Vec<LeaseChange> {
         let mut events = Vec::new();
-        for (delivery, lease) in ledger.expiring(self.since_ms, i64::MAX) {
-            if let Some(deadline_ms) = self.new_deadline_ms(lease, now_ms) {
-                events.push(LeaseChange::new(delivery, deadline_ms - now_ms, LeaseEvent::Outage));
+        for (delivery, lease) in ledger.expiring(self.outage.since_ms, i64::MAX) {
+            let mut deadline_ms = deadline(Interruption::Outage(self.outage), Some(lease), now_ms);
+            if self.is_over && self.outage.passed_ms.is_some() {
+                // An earlier pass may have set the present deadline, in memory only.
+                deadline_ms.get_or_insert(lease.deadline_ms());
             }
+            events.extend(deadline_ms.map(|ms| LeaseChange::outage(delivery, ms, now_ms)));
             if self.saved_ms.is_some_and(|saved_ms| lease.pop_time_ms > saved_ms) {
                 events.push(LeaseChange::new(delivery, 0, LeaseEvent::Crash));
             }
         }
         events
-    }
-
-    /// Returns a lease's new deadline, or `None` if its row needs no change.
-    fn new_deadline_ms(&self, lease: &Lease, now_ms: i64) -> Option<i64> {
-        let grace_ms = if lease.is_managed() { MANAGED_GRACE_MS } else { PLAIN_GRACE_MS };
-        let least_ms = (now_ms / STEP_MS + 1) * STEP_MS + grace_ms;
-        // A quick restart must not hold back what is about to be redelivered.
-        let added_max_ms = (now_ms - self.since_ms).max(self.hidden_ms).saturating_mul(2);
-        let old_ms = lease.deadline_ms();
-        let lost_ms = now_ms - self.passed_ms.unwrap_or(self.since_ms).max(lease.pop_time_ms);
-        let new_ms = old_ms + (least_ms - old_ms).clamp(0, added_max_ms).max(lost_ms);
-        // An earlier pass may have set this very deadline, in memory only.
-        let may_be_unsaved = self.is_over && self.passed_ms.is_some();
-        (new_ms != old_ms || may_be_unsaved).then_some(new_ms)
     }
 }
 
@@ -88,17 +68,13 @@ impl Settler {
     /// Gives a grace period to the leases that were live when the log was last served.
     pub(in crate::core) fn prolong_restored_leases(&self) {
         let clock = &self.state.lease_clock;
-        self.prolong_leases(&Outage {
-            since_ms: clock.served_ms.min(self.state.now()),
-            hidden_ms: clock.behind_ms,
-            is_over: true,
-            saved_ms: Some(clock.saved_ms),
-            passed_ms: None,
-        });
+        let since_ms = clock.served_ms.min(self.state.now());
+        let outage = Outage { since_ms, passed_ms: None, hidden_ms: clock.behind_ms };
+        self.prolong_leases(&Pass { outage, is_over: true, saved_ms: Some(clock.saved_ms) });
     }
 
-    /// Keeps leases alive through an outage of the running broker. Returns true at its end.
-    pub(crate) fn watch_outage(&self, watch: &mut OutageWatch, delay: WriteDelay) -> bool {
+    /// Keeps leases alive through an outage of the running broker.
+    pub(crate) fn watch_outage(&self, watch: &mut OutageWatch, delay: WriteDelay) {
         let now = self.state.now();
         if self.state.store.admit(Admit::State).is_ok() {
             watch.rejected_since_ms = None;
@@ -122,17 +98,17 @@ impl Settler {
         }
         let Some(since_ms) = watch.outage_since_ms else {
             self.record_service(watch, now);
-            return false;
+            return;
         };
         // Reports may have been lost, so the stall timeout begins anew.
         self.stalls.lock().clear();
         let is_over = blocked_ms < BLOCKED_MS && watch.rejected_since_ms.is_none();
-        let outage = Outage { since_ms, passed_ms: watch.passed_ms, is_over, ..Outage::default() };
-        watch.passed_ms = Some(self.prolong_leases(&outage));
+        let outage = Outage { since_ms, passed_ms: watch.passed_ms, hidden_ms: 0 };
+        watch.passed_ms = Some(self.prolong_leases(&Pass { outage, is_over, saved_ms: None }));
         if is_over {
             *watch = OutageWatch::default();
+            self.state.workers.lock().offer_leases_again();
         }
-        is_over
     }
 
     /// Saves the time while a long job runs, so that a start after a crash knows the time it had left.
@@ -156,7 +132,7 @@ impl Settler {
 
     /// Prolongs the leases that were live when an outage began, and were not redelivered. Returns
     /// the time up to which the outage is made up for.
-    fn prolong_leases(&self, outage: &Outage) -> i64 {
+    fn prolong_leases(&self, pass: &Pass) -> i64 {
         let mut group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         group_topics.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         // A clock that has stopped catches up here, so no ledger sees the time before its grace.
@@ -170,9 +146,9 @@ impl Settler {
             if slot.closed {
                 continue;
             }
-            let (events, mut changes) = (outage.events(&slot.ledger, now), Vec::new());
+            let (events, mut changes) = (pass.events(&slot.ledger, now), Vec::new());
             slot.ledger.change_many(now, &events, &mut changes);
-            if outage.is_over && has_space {
+            if pass.is_over && has_space {
                 prolonged.push((&**group_topic, changes));
             }
         }

@@ -1,6 +1,6 @@
 //! Every end or change of a lease that a consumer, an administrator or a timer asks for.
 //!
-//! It may use `append`, `state`, `ends` and `ledger`, and delivers nothing.
+//! It may use `append`, `state`, `ends`, `workers` and `ledger`, and delivers nothing.
 //!
 //! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
@@ -12,6 +12,7 @@
 //! - `write_watch`: the time that writes take
 //! - `pace`: checkpoints that outrun retention
 //! - `stalls`: attempts whose reports have ceased
+//! - `heartbeats`, `sessions`: the news of workers, and the news for them
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
 mod absence;
@@ -26,6 +27,7 @@ pub(crate) mod ends;
 pub(crate) mod expiry;
 pub(crate) mod forward;
 pub(crate) mod grace;
+mod heartbeats;
 mod last_attempts;
 pub(crate) mod late_outcomes;
 pub(crate) mod origin;

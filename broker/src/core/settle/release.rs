@@ -1,15 +1,17 @@
-//! Releases the leases of lost and silent clients, and those that no client got.
+//! Releases the leases of expired workers, and those that no worker got.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use futures::future::join_all;
 use parking_lot::MappedMutexGuard;
+use tracing::info;
 
 use super::Settler;
 use super::outcome::Outcome;
-use crate::clients::liveness::{ExpiredClients, Expiry};
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, Ledger};
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::workers::{ExpiredWorker, Expiry};
 use crate::error::BrokerError;
 use waybill_store::{Admit, Commit};
 
@@ -17,49 +19,66 @@ use waybill_store::{Admit, Commit};
 const EXPIRING_MS: i64 = 2_000;
 
 impl Settler {
-    /// Returns the ids of clients that have leases, or had some at startup.
-    pub(crate) fn holders(&self) -> Vec<Arc<str>> {
-        self.state.holders.names()
-    }
-
-    /// Releases these clients' leases in all groups. Returns their number, and the commits.
-    ///
-    /// Silent clients keep leases whose duration they chose themselves. A lease keeps its pop time,
-    /// so a client that is still alive can acknowledge until the redelivery. Each group and topic
-    /// takes one log record, unless it has too many leases for one batch.
-    ///
-    /// `is_expired` is asked under each ledger's lock. A poll counts as a sign of life before it
-    /// takes that lock, so a client that returns meanwhile never loses a lease that it then gets.
-    /// The leases of a client that `has_left` cleanly are released without recording a death.
+    /// Releases the leases of those of these workers that have not returned. Returns their number.
     ///
     /// # Errors
-    /// The store rejects writes. The broker then reopens it and retries.
-    pub(crate) fn release_clients(
+    /// The store rejects writes. The workers stay expired, so the next sweep finds them again.
+    pub(crate) async fn release_workers(
         &self,
-        gone: &ExpiredClients,
-        is_expired: impl Fn(&str, Expiry) -> bool,
-        has_left: impl Fn(&str) -> bool,
-        has_several_jobs: impl Fn(&str) -> bool,
+        mut expired: Vec<ExpiredWorker>,
+    ) -> Result<u64, BrokerError> {
+        if expired.is_empty() {
+            return Ok(0);
+        }
+        self.save_stranded(i64::MAX);
+        let (leases, commits) = self.release_leases_of(&expired)?;
+        join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        expired.retain(|worker| self.state.workers.lock().forget(worker));
+        let disconnected = expired.iter().filter(|worker| worker.expiry == Expiry::Disconnected);
+        let lost: Vec<_> = disconnected.map(|worker| &worker.id).collect();
+        self.state.members.lock().inferred.forget(&lost);
+        self.state.metrics.clients_gone(expired.len() as u64, leases);
+        if leases > 0 {
+            info!(
+                lost = lost.len(),
+                silent = expired.len() - lost.len(),
+                leases,
+                "released leases of clients that no sidecar vouches for"
+            );
+        }
+        Ok(leases)
+    }
+
+    /// Returns the number of released leases, and the commits.
+    ///
+    /// A lease keeps its pop time, so a worker that is still alive can acknowledge until the
+    /// redelivery. Each group and topic takes one log record, unless it has too many leases.
+    fn release_leases_of(
+        &self,
+        expired: &[ExpiredWorker],
     ) -> Result<(u64, Vec<Commit>), BrokerError> {
-        let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
-        let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
-        let holders: HashMap<u32, (&str, Expiry)> = clients
-            .map(|(id, expiry)| (self.state.holders.find(Some(id)), (id, expiry)))
+        let workers = &self.state.workers;
+        let holders: HashMap<u32, &ExpiredWorker> = expired
+            .iter()
+            .map(|worker| (self.state.holders.find(Some(&worker.id)), worker))
             .filter(|(holder, _)| *holder != 0)
             .collect();
         if holders.is_empty() {
             return Ok((0, Vec::new()));
         }
-        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        let group_topics = self.state.all_group_topics();
         self.state.store.admit(Admit::State)?;
+        // This is asked under each ledger's lock. A poll counts as a sign of life before it takes
+        // that lock, so a worker that returns meanwhile never loses a lease that it then gets.
         let is_over = |lease: &Lease| {
-            holders.get(&lease.holder).is_some_and(|&(id, expiry)| {
-                (expiry == Expiry::Lost || !lease.client_chose_duration) && is_expired(id, expiry)
+            holders.get(&lease.holder).is_some_and(|worker| {
+                let is_kept = worker.expiry == Expiry::Silent && lease.client_chose_duration;
+                !is_kept && workers.lock().is_expired(worker)
             })
         };
-        let left = holders.iter().filter(|(_, (id, _))| has_left(id));
+        let left = holders.iter().filter(|(_, worker)| workers.lock().has_left(&worker.id));
         let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
-        let mut leased = self.count_by_holder(&group_topics, is_over, has_several_jobs);
+        let mut leased = self.count_by_holder(&group_topics, is_over);
         leased.extend(self.state.suspects.last_loads.lock().iter());
         let mut released = 0;
         let mut commits = Vec::new();
@@ -89,30 +108,26 @@ impl Settler {
     /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
     /// poison message would use up the attempts of its whole batch. A client that comes back can
     /// still acknowledge and extend.
-    pub(crate) fn record_likely_deaths(
-        &self,
-        cut_off: &[Arc<str>],
-        has_several_jobs: impl Fn(&str) -> bool,
-    ) {
-        let holders = self.state.holders.numbers(cut_off);
+    pub(super) fn record_likely_deaths(&self, disconnected: &[Arc<str>]) {
+        let holders = self.state.holders.numbers(disconnected);
         let mut loads = self.state.suspects.last_loads.lock();
         loads.retain(|holder, _| holders.contains(holder));
         if holders.is_empty() || self.state.store.admit(Admit::State).is_err() {
             return;
         }
-        let is_cut_off = |lease: &Lease| holders.contains(&lease.holder);
-        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        let is_disconnected = |lease: &Lease| holders.contains(&lease.holder);
+        let group_topics = self.state.all_group_topics();
         let is_expiring = |group_topic: &&Arc<GroupTopic>| {
             let now = self.state.now();
             group_topic.open_ledger().is_some_and(|ledger| {
-                ledger.expiring(now, now + EXPIRING_MS).any(|(_, lease)| is_cut_off(lease))
+                ledger.expiring(now, now + EXPIRING_MS).any(|(_, lease)| is_disconnected(lease))
             })
         };
         let expiring: Vec<_> = group_topics.iter().filter(is_expiring).collect();
         if expiring.is_empty() {
             return;
         }
-        for (holder, load) in self.count_by_holder(&group_topics, is_cut_off, has_several_jobs) {
+        for (holder, load) in self.count_by_holder(&group_topics, is_disconnected) {
             loads.entry(holder).or_insert(load);
         }
         for group_topic in expiring {
@@ -138,7 +153,6 @@ impl Settler {
         &self,
         group_topics: &[Arc<GroupTopic>],
         include: impl Fn(&Lease) -> bool,
-        has_several_jobs: impl Fn(&str) -> bool,
     ) -> HashMap<u32, u32> {
         let mut leased = HashMap::<u32, u32>::new();
         for group_topic in group_topics {
@@ -149,7 +163,9 @@ impl Settler {
         }
         for (holder, leases) in &mut leased {
             // Its other jobs may be on other brokers.
-            if self.state.holders.name(*holder).is_some_and(|id| has_several_jobs(&id)) {
+            let id = self.state.holders.name(*holder);
+            let profile = id.and_then(|id| self.state.workers.lock().profile(&id));
+            if profile.is_some_and(|profile| profile.has_several_jobs) {
                 *leases = (*leases).max(2);
             }
         }

@@ -3,9 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use waybill_protocol::internal::sessions::{
-    KnownSession, SessionLease, SessionState, StoppedJob, is_session,
-};
+use waybill_protocol::internal::sessions::{KnownSession, SessionLease, SessionState, StoppedJob};
 use waybill_protocol::message::properties::UNIQ_KEY;
 
 use super::Settler;
@@ -14,7 +12,7 @@ use crate::core::ledger::{DeliveryRef, Lease, LeaseState, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::sessions::{DeliveryKey, SessionJob};
+use crate::core::workers::{DeliveryKey, SessionJob, WorkerKind};
 use crate::rows::lease_state::ReleaseCause;
 
 /// Sidecars renew ten seconds ahead, so a lease with less left than this is sent to them again.
@@ -44,25 +42,25 @@ impl Settler {
 
     fn add_session_job(&self, client: &Arc<str>, key: DeliveryKey, job: SessionJob) {
         let now_ms = self.state.now();
-        if !self.state.sessions.lock().add(now_ms, client, key, job) {
+        if !self.state.workers.lock().add_session_job(now_ms, client, key, job) {
             self.state.metrics.client_not_watched();
         }
     }
 
     /// Finds the jobs of sessions at the broker's start, which has stranded them all.
-    pub(in crate::core) fn restore_sessions(&self) {
-        for client in self.holders().iter().filter(|id| is_session(id)) {
-            let stranded = self.state.outages.read().map(|table| table.leases_of(client));
-            for it in stranded.unwrap_or_default() {
-                let Some(topic) = self.state.catalog.topic_by_id(it.job.queue.topic) else {
+    pub(super) fn restore_sessions(&self, holders: &[Arc<str>]) {
+        for client in holders.iter().filter(|id| WorkerKind::of(id) == WorkerKind::Session) {
+            let copies = self.state.workers.lock().copies_of(client);
+            for copy in copies {
+                let Some(topic) = self.state.catalog.topic_by_id(copy.job.queue.topic) else {
                     continue;
                 };
                 let job = SessionJob {
                     topic: topic.config.topic_name.as_str().into(),
-                    attempt_id_hash: it.lease.attempt_id_hash,
+                    attempt_id_hash: copy.lease.attempt_id_hash,
                     ..SessionJob::default()
                 };
-                self.add_session_job(client, (it.job, it.lease.pop_time_ms), job);
+                self.add_session_job(client, (copy.job, copy.lease.pop_time_ms), job);
             }
         }
     }
@@ -73,35 +71,26 @@ impl Settler {
         (group, topic): (&str, &str),
         deliveries: impl Iterator<Item = DeliveryRef>,
     ) {
-        let has_jobs = self.state.sessions.lock().has_jobs();
+        let has_jobs = self.state.workers.lock().has_session_jobs();
         if has_jobs && let Ok(Some(of)) = self.state.group_topic_by_name(group, topic) {
-            let mut table = self.state.sessions.lock();
+            let mut table = self.state.workers.lock();
             for DeliveryRef { queue, offset, pop_time_ms } in deliveries {
-                if let Some(job) = table.job((of.job(queue, offset), pop_time_ms)) {
+                if let Some(job) = table.session_job((of.job(queue, offset), pop_time_ms)) {
                     job.has_outcome = true;
                 }
             }
         }
     }
 
-    /// Call it once a second.
-    pub(crate) fn expire_sessions(&self) {
-        let now_ms = self.state.now();
-        self.state.sessions.lock().expire(now_ms);
-    }
-
     /// Returns the state of a session, unless the sidecar has it.
-    pub(crate) fn session_state(
-        &self,
-        known: KnownSession,
-        is_connected: bool,
-    ) -> Option<SessionState> {
+    pub(crate) fn session_state(&self, known: KnownSession) -> Option<SessionState> {
         let KnownSession { client, group, version, concurrency } = known;
         let (state, now_ms) = (&*self.state, self.state.now());
-        let session = state.sessions.lock().session(now_ms, &client).map(|session| {
+        let session = state.workers.lock().session(now_ms, &client).map(|session| {
             session.concurrency = concurrency.or(session.concurrency);
             session.clone()
         })?;
+        let is_connected = state.workers.lock().is_connected(&client);
         let group_id = state.catalog.group(&group).map(|it| it.id);
         let (mut running, mut stops, mut digest) = (Vec::new(), Vec::new(), DefaultHasher::new());
         for (key @ (job, pop_time_ms), SessionJob { leases_max, stop, .. }) in session.jobs {
@@ -113,7 +102,7 @@ impl Settler {
                 (Some(of), _) if Some(of.group) != group_id => {}
                 (Some(of), Some(lease)) if lease.is_leased(now_ms) => {
                     if stop.is_some()
-                        && let Some(returned) = state.sessions.lock().job(key)
+                        && let Some(returned) = state.workers.lock().session_job(key)
                     {
                         returned.stop = None;
                     }
@@ -121,7 +110,7 @@ impl Settler {
                     running.push((of, job, lease, leases_max));
                 }
                 // Its leases go back as soon as the store takes writes again.
-                _ if self.is_cut_off(&client) => {}
+                _ if state.workers.lock().is_away(&client) => {}
                 (of, lease) => stops.extend(self.stop_of(key, of.as_deref(), lease)),
             }
         }
@@ -161,9 +150,9 @@ impl Settler {
     ) -> Option<Arc<StoppedJob>> {
         let (state, (job, pop_time_ms)) = (&*self.state, key);
         let was_released = |cause| lease.is_some_and(|it| it.state == LeaseState::Released(cause));
-        let known = state.sessions.lock().job(key)?.clone();
+        let known = state.workers.lock().session_job(key)?.clone();
         if known.has_outcome || was_released(ReleaseCause::Undelivered) {
-            state.sessions.lock().remove(key);
+            state.workers.lock().remove_session_job(key);
             return None;
         }
         if let Some((stop, _)) = known.stop {
@@ -185,7 +174,7 @@ impl Settler {
             stop.message_id = source.property(queue, offset, UNIQ_KEY).unwrap_or_default();
         }
         let (stop, now_ms) = (Arc::new(stop), state.now());
-        state.sessions.lock().job(key)?.stop = Some((Arc::clone(&stop), now_ms));
+        state.workers.lock().session_job(key)?.stop = Some((Arc::clone(&stop), now_ms));
         Some(stop)
     }
 }

@@ -10,8 +10,9 @@ use tokio::time::timeout;
 use waybill_store::Admit;
 
 use super::Settler;
-use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, LeasedBatch};
+use crate::core::ledger::{DeliveryRef, LeaseChange, LeasedBatch};
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::workers::{Interruption, deadline};
 
 /// A short lease is renewed after half of its time, and a worker may rely on all of a long one.
 fn tolerated_ms(popped: &LeasedBatch) -> i64 {
@@ -46,15 +47,15 @@ impl Settler {
             return;
         }
         let Some(ledger) = of.open_ledger() else { return };
-        let (now_ms, mut events) = (self.state.now(), Vec::new());
-        let is_short = |it: &Lease| {
-            (it.is_managed() || it.client_chose_duration) && !it.is_live(now_ms + invisible_ms)
-        };
+        let now_ms = self.state.now();
+        let interruption = Interruption::SlowDelivery { invisible_ms };
+        let mut events = Vec::new();
         for message in &popped.messages {
-            let (queue, offset) = (message.queue, message.offset);
-            if ledger.get(queue, offset).is_some_and(is_short) {
-                let delivery = DeliveryRef { queue, offset, pop_time_ms };
-                events.push(LeaseChange::new(delivery, invisible_ms, LeaseEvent::Outage));
+            let delivery =
+                DeliveryRef { queue: message.queue, offset: message.offset, pop_time_ms };
+            let row = ledger.get(message.queue, message.offset);
+            if let Some(deadline_ms) = deadline(interruption, row, now_ms) {
+                events.push(LeaseChange::outage(delivery, deadline_ms, now_ms));
             }
         }
         // No need to wait: after a crash, the start prolongs the same leases.

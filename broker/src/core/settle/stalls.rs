@@ -8,14 +8,12 @@ use waybill_protocol::group_settings::STALL_TIMEOUT;
 use waybill_store::Admit;
 
 use super::Settler;
-use super::grace::MANAGED_GRACE_MS;
 use super::outcome::Outcome;
 use super::write_watch::WriteDelay;
-use crate::clients::liveness::OVERDUE_MS;
-use crate::core::ledger::outage::Reconnect;
 use crate::core::ledger::stalls::{Buffer, DeliveryKey, RunningJob};
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::workers::{MANAGED_GRACE_MS, OVERDUE_MS, WorkerKind};
 use crate::rows::group::GroupInfo;
 
 impl Settler {
@@ -81,9 +79,9 @@ impl Settler {
     }
 
     fn is_stranded(&self, of: &GroupTopic, delivery: DeliveryRef, lease: &Lease) -> bool {
-        let Some(table) = self.state.outages.read() else { return false };
-        let stranded = table.lease(of.job(delivery.queue, delivery.offset));
-        stranded.is_some_and(|it| lease.is_stranded_since(&Lease::restore(it.lease)))
+        let table = self.state.workers.lock();
+        let copy = table.stranded.get(of.job(delivery.queue, delivery.offset));
+        copy.is_some_and(|copy| lease.is_stranded_since(&Lease::restore(copy.lease)))
     }
 
     fn end_stalled(&self, of: &GroupTopic, stalled: &[DeliveryKey], timeout_ms: i64) {
@@ -119,7 +117,7 @@ impl Settler {
 
 fn buffer_of(client: &str, lease: &Lease) -> Option<Buffer> {
     let holder = lease.holder;
-    if Reconnect::of(client) == Reconnect::Prompt {
+    if !WorkerKind::of(client).may_buffer() {
         None
     } else if lease.client_chose_duration {
         Some(Buffer::Batch { holder, pop_time_ms: lease.pop_time_ms })

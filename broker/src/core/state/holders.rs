@@ -175,7 +175,7 @@ impl State {
     /// Returns the holders of leases and of remembered deliveries, and the members of groups.
     fn holders_in_use(&self) -> HashSet<u32> {
         let mut in_use = self.journal.holders();
-        self.outages.update(|table| in_use.extend(table.holders()));
+        in_use.extend(self.workers.lock().stranded.holders());
         let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
         for of in group_topics {
             let Some(ledger) = of.open_ledger() else { continue };

@@ -1,6 +1,6 @@
 //! The tables that all layers share, creation on first use, and reading the log.
 //!
-//! It may use only `ends` and `ledger`. It stores no message, and starts or ends no lease.
+//! It may use only `ends`, `workers` and `ledger`. It stores no message, and starts or ends no lease.
 //!
 //! - `catalog`, `attributes`, `validate`: the settings of topics and groups
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
@@ -8,7 +8,7 @@
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `subscriptions`, `members`, `sessions`, `drains`, `outages`: consumers
+//! - `holders`, `suspects`, `subscriptions`, `members`, `workers`, `drains`: consumers
 //! - `pools`: the Deployments in which they run
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
@@ -42,20 +42,19 @@ pub(crate) mod members;
 pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
-mod outages;
 mod pools;
 pub(crate) mod positions;
 pub(crate) mod queues;
 pub(crate) mod readmission;
 pub(crate) mod record;
 mod retry_backlog;
-pub(crate) mod sessions;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;
 pub(crate) mod undue;
 pub(crate) mod validate;
 pub(crate) mod waiters;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -82,11 +81,11 @@ use journal::Journal;
 use lease_clock::LeaseClock;
 use limit_waiters::LimitWaiters;
 use members::MemberTable;
-use outages::Outages;
 use queues::TopicQueues;
 use subscriptions::Subscriptions;
 use suspects::Suspects;
 use waybill_store::Store;
+use workers::WorkerTable;
 
 /// The store, and the tables that all layers share.
 pub struct State {
@@ -108,10 +107,9 @@ pub struct State {
     pub(super) suspects: Suspects,
     /// `maxRetryingMessages` while it is reached, and otherwise 0.
     retry_backlog: AtomicU32,
-    pub(super) outages: Outages,
+    pub(super) workers: Arc<WorkerTable>,
     pub(super) drains: Drains,
     pub(super) pools: pools::Pools,
-    pub(super) sessions: Mutex<sessions::SessionTable>,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
     pub(super) floor: RetentionFloor,
@@ -132,6 +130,7 @@ impl State {
         config: EffectiveConfig,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
+        workers: Arc<WorkerTable>,
         port: u16,
         store: Store,
         leases: &StoredLeases,
@@ -164,14 +163,18 @@ impl State {
             members: Mutex::default(),
             suspects: Suspects::default(),
             retry_backlog: AtomicU32::new(0),
-            outages: Outages::default(),
+            workers,
             drains: Drains::default(),
             pools: pools::Pools::default(),
-            sessions: Mutex::default(),
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),
             limit_waiters: LimitWaiters::default(),
         })
+    }
+
+    /// Returns the state of every group on every topic.
+    pub(super) fn all_group_topics(&self) -> Vec<Arc<GroupTopic>> {
+        self.ledgers.read().values().cloned().collect()
     }
 
     /// Returns the store.

@@ -119,7 +119,7 @@ fn job_queues(broker: &Broker) -> String {
 /// Fills in the sidecar's job timeout where the group has none.
 fn add_work_limits(broker: &Broker, rows: &mut [LeaseRow]) {
     for row in rows {
-        row.work_limit = row.work_limit.or_else(|| broker.work_limit_ms(&row.lease.holder));
+        row.work_limit = row.work_limit.or_else(|| broker.worker(&row.lease.holder)?.work_limit_ms);
     }
 }
 
@@ -139,7 +139,7 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
         if groups_left > 0
             && clients_left > 0
             && group.topics.iter().any(|row| row.counts.in_flight > 0)
-            && let Ok(mut detail) = core.inspect.group_detail(&group.group, broker)
+            && let Ok(mut detail) = core.inspect.group_detail(&group.group)
         {
             if SUMMARY_GROUPS_MAX - groups_left < SUMMARY_GROUPS_WITH_JOBS {
                 detail.jobs = core.inspect.oldest_jobs(&group.group, SUMMARY_JOBS_MAX);
@@ -153,7 +153,7 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
 }
 
 fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
-    let mut detail = broker.core().inspect.group_detail(name, broker)?;
+    let mut detail = broker.core().inspect.group_detail(name)?;
     detail.jobs = broker.core().inspect.oldest_jobs(name, GROUP_JOBS_MAX);
     add_work_limits(broker, &mut detail.jobs);
     detail.lite = broker.core().inspect.lite_group(name, None).ok().map(|mut lite| {
@@ -167,14 +167,14 @@ fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
             client.address.replace(member.address).filter(|_| !is_broadcasting(settings));
     }
     for (id, client) in &mut detail.clients {
-        if let Some((address, sidecar)) = broker.client_location(id) {
-            (client.address, client.sidecar) = (Some(address), sidecar);
+        let Some(worker) = broker.worker(id) else { continue };
+        client.last_seen = client.last_seen.max(Some(worker.last_ms));
+        if worker.address.is_some() {
+            client.address = worker.address;
+            client.sidecar = worker.sidecar;
         }
     }
-    for (id, vouched) in broker.vouched_for(detail.clients.keys().map(String::as_str)) {
-        let client = detail.clients.entry(id).or_default();
-        client.last_seen = client.last_seen.max(Some(vouched));
-    }
-    let work_limit_ms = detail.clients.keys().filter_map(|id| broker.work_limit_ms(id)).min();
+    let work_limit_ms =
+        detail.clients.keys().filter_map(|id| broker.worker(id)?.work_limit_ms).min();
     Ok(detail.with_sidecar_work_limit_ms(work_limit_ms))
 }

@@ -17,3 +17,4 @@ mod redrive;
 mod reset;
 mod retry;
 mod sidecar_outages;
+mod worker_model;

@@ -152,11 +152,12 @@ async fn a_reboot_that_sets_the_date_back_leaves_the_grace_period() {
 
 #[tokio::test]
 async fn clients_whose_sidecar_was_away_too_get_the_time_to_reconnect() {
-    for (is_slow, expected_s) in [(true, 85), (false, 30)] {
+    let kinds = [("pod@1@0", 85), ("pod@waybill-work@1", 30), ("pod@1@session", 30)];
+    for (client, expected_s) in kinds {
         let rig = with_jobs(Rig::new(), &["job"]).await;
-        begin(&rig, MINUTE).await;
+        super::sidecar_outages::pop(&rig, client, true).await.unwrap();
         let rig = restart(rig, true, 100_000);
-        rig.broker.wait_for_reconnects(&|_| is_slow);
+        rig.broker.wait_for_reconnects();
         let mut waited_s = 0;
         while waited_s < 200 && rig.broker.release_lost_clients().await.unwrap() == 0 {
             rig.clock.advance(1_000);

@@ -21,6 +21,8 @@ pub const REVOKED_JOBS: &str = "revokedJobs";
 /// Ext field of the same response, as a JSON pair: the number of the group's members, and a hash
 /// of each that has had such a job at this broker.
 pub const REVOKED_MEMBERS: &str = "revokedMembers";
+/// The longest time between two reports of a sidecar that has workers.
+pub const HEARTBEAT_PERIOD_MS: i64 = 10_000;
 /// The most members in one list.
 pub const MEMBERS_MAX: usize = 40_000;
 /// A member with more topics lists none, and is assumed to read all of its group's.

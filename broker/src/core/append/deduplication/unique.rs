@@ -111,7 +111,7 @@ impl Appender {
                 let note = of.notes.read(&state.store, (queue, entry.offset))?;
                 if !state.is_unfinished(of, &ledger, queue, entry.offset) {
                     let job = of.job(queue, entry.offset);
-                    if hands_over && state.outages.update(|it| it.remove_lease(job)).is_some() {
+                    if hands_over && state.workers.lock().drop_copy(job) {
                         state.store.clean_up(Keyspace::Meta, vec![job.encode(STRANDED)]);
                     }
                     let is_cancelled = note.cancelled_ms.is_some() && !note.is_expired;

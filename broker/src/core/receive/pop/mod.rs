@@ -12,7 +12,6 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::internal::sessions::is_session;
 use waybill_schedule::{Cutoff, Shortfall};
 
 use self::answer::PopAnswer;
@@ -27,6 +26,7 @@ use crate::core::ledger::{DeliveryRef, Facts, LeasedBatch, Mode, Precedence, adm
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::line::Load;
 use crate::core::state::queues::has_levels;
+use crate::core::workers::WorkerKind;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -147,8 +147,8 @@ impl Poll for PopPoll<'_> {
         if receiver.state.drains.find(resolved.group.id, pop.client_id.as_deref()).is_some() {
             return Ok(self.stand_aside(DRAIN_RECHECK_MS));
         }
-        // The poll that a departed client has left behind would redeliver that client's own jobs.
-        if mode == Mode::Lease && receiver.state.outages.has_departed(pop.client_id.as_deref()) {
+        // The poll that a lost worker has left behind would redeliver that worker's own jobs.
+        if mode == Mode::Lease && receiver.state.workers.is_lost(pop.client_id.as_deref()) {
             return Ok(self.stand_aside(DRAIN_RECHECK_MS));
         }
         let mut lite_member = None;
@@ -275,7 +275,7 @@ impl<'a> PopPoll<'a> {
         }
         let claimed = cluster.map_or(0, |cluster| cluster.usage.claimed);
         let mut facts = Facts { claimed, ..receiver.facts(&resolved.group, &resolved.topic) };
-        if let Some(spared) = receiver.state.outages.spared_by(pop.client_id.as_deref()) {
+        if let Some(spared) = receiver.state.workers.spared_by(pop.client_id.as_deref()) {
             receiver.spare(&resolved.group_topic, spared, &mut facts);
         }
         let priority_factor = facts.limits.priority_factor.unwrap_or(100);
@@ -345,6 +345,7 @@ impl<'a> PopPoll<'a> {
             return Some(Load { leases, fills_up: has_thread && is_scaled() });
         }
         // A session asks only for jobs that it can begin, so no sidecar counts its leases.
+        let is_session = |id: &str| WorkerKind::of(id) == WorkerKind::Session;
         let client = pop.client_id.as_deref().filter(|id| is_session(id) && is_scaled())?;
         let (holder, now_ms) = (state.holders.find(Some(client)), state.now());
         let mut ledger = resolved.group_topic.open_ledger()?;

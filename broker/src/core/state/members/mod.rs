@@ -13,7 +13,6 @@ use waybill_protocol::internal::members::MemberState;
 use self::inferred::InferredMembers;
 pub(in crate::core) use self::inferred::{MemberPoll, PollEvidence};
 use self::reported::ReportedMembers;
-pub(crate) use self::reported::Reporter;
 
 /// One client in one group.
 #[derive(Clone, Debug)]

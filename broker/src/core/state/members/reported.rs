@@ -9,17 +9,9 @@ use waybill_store::KeyHash;
 use super::{Member, MemberSource};
 use crate::limits;
 
-/// The sender of a report.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Reporter<'a> {
-    pub(crate) sidecar: &'a str,
-    pub(crate) connection: u64,
-}
-
 #[derive(Debug)]
 struct Sidecar {
     version: u64,
-    connection: u64,
     heard_ms: i64,
     groups: BTreeSet<String>,
     has_remoting: bool,
@@ -47,13 +39,12 @@ impl ReportedMembers {
     pub(crate) fn record(
         &mut self,
         now_ms: i64,
-        from: Reporter<'_>,
+        sidecar: &str,
         list: Option<MemberList>,
     ) -> Option<u64> {
-        let Reporter { sidecar, connection } = from;
         let Some(MemberList { version, members }) = list else {
             let Some(known) = self.sidecars.get_mut(sidecar) else { return Some(0) };
-            (known.connection, known.heard_ms) = (connection, now_ms);
+            known.heard_ms = now_ms;
             return Some(known.version);
         };
         self.remove(sidecar);
@@ -72,19 +63,20 @@ impl ReportedMembers {
             let group = self.groups.entry(member.group.clone()).or_default();
             group.entry(Arc::clone(&sidecar)).or_default().push(member);
         }
-        let known = Sidecar { version, connection, heard_ms: now_ms, groups, has_remoting, bytes };
+        let known = Sidecar { version, heard_ms: now_ms, groups, has_remoting, bytes };
         self.sidecars.insert(sidecar, known);
         Some(version)
     }
 
-    /// Drops the list that was last confirmed over this connection.
-    pub(crate) fn connection_ended(&mut self, now_ms: i64, connection: u64) -> UnlistedClients {
-        self.remove_if(|sidecar| (sidecar.connection == connection).then_some(now_ms))
+    /// Drops the lists of sidecars whose connection has ended.
+    pub(crate) fn lose_sidecars(&mut self, now_ms: i64, ids: &[Arc<str>]) -> UnlistedClients {
+        self.lose(ids.iter().map(|id| (Arc::clone(id), now_ms)).collect())
     }
 
     /// Drops the lists of the sidecars that have not reported after `oldest_ms`.
     pub(crate) fn expire(&mut self, oldest_ms: i64) -> UnlistedClients {
-        self.remove_if(|sidecar| Some(sidecar.heard_ms).filter(|ms| *ms <= oldest_ms))
+        let silent = self.sidecars.iter().filter(|(_, sidecar)| sidecar.heard_ms <= oldest_ms);
+        self.lose(silent.map(|(id, sidecar)| (Arc::clone(id), sidecar.heard_ms)).collect())
     }
 
     /// Returns the last time that remoting consumers lost a sidecar. One that has not reported
@@ -95,11 +87,12 @@ impl ReportedMembers {
         silent.map(|it| it.heard_ms).max().max(self.remoting_lost_ms)
     }
 
-    fn remove_if(&mut self, lost_ms: impl Fn(&Sidecar) -> Option<i64>) -> UnlistedClients {
-        let lost =
-            |(id, it): (_, &Sidecar)| Some((Arc::clone(id), lost_ms(it)?, it.groups.clone()));
+    fn lose(&mut self, sidecars: BTreeMap<Arc<str>, i64>) -> UnlistedClients {
         let mut clients = UnlistedClients::new();
-        for (id, lost_ms, groups) in self.sidecars.iter().filter_map(lost).collect::<Vec<_>>() {
+        for (id, lost_ms) in sidecars {
+            let Some(Sidecar { groups, has_remoting, .. }) = self.sidecars.get(&id) else {
+                continue;
+            };
             for lists in groups.iter().filter_map(|group| self.groups.get(group)) {
                 let own = lists.get(&id).into_iter().flatten();
                 clients.extend(own.map(|member| (member.client.as_str().into(), lost_ms)));
@@ -107,7 +100,7 @@ impl ReportedMembers {
                     clients.remove(member.client.as_str());
                 }
             }
-            if self.sidecars.get(&id).is_some_and(|it| it.has_remoting) {
+            if *has_remoting {
                 self.remoting_lost_ms = self.remoting_lost_ms.max(Some(lost_ms));
             }
             self.remove(&id);
