@@ -9,6 +9,7 @@ pub mod budget;
 pub mod clock;
 pub mod config;
 mod exposition;
+pub mod key_files;
 pub mod logs;
 mod metrics;
 pub mod platform;

@@ -1,8 +1,9 @@
 //! Chooses a bucket's API by its credentials and its URL.
 
 use waybill_ops::config::Invalid;
+use waybill_ops::key_files::system_authorities;
 
-use super::connection::{Connection, system_authorities};
+use super::connection::Connection;
 use super::credentials::Secret;
 use super::dialect::Dialect;
 use super::http::Transport;

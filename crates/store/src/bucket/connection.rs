@@ -1,6 +1,5 @@
 //! The clients of `object_store` for one bucket and one version of its credentials.
 
-use std::path::Path as FilePath;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,12 +9,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutResult, RetryConfig}
 use waybill_ops::config::Invalid;
 
 use super::azure_remover::Remover;
-use super::credentials::read_text;
 use super::options::URL_KEY;
-
-/// The authorities of Debian, Red Hat and Alpine.
-const SYSTEM_BUNDLES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 pub(super) struct Connection {
     pub(super) store: Arc<dyn ObjectStore>,
@@ -74,9 +68,4 @@ pub(super) fn unbuildable(error: impl ToString) -> Invalid {
 /// Returns an environment variable, unless it is empty.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// Returns the system's authorities as PEM, if it has any.
-pub(super) fn system_authorities() -> Option<String> {
-    SYSTEM_BUNDLES.iter().find_map(|path| read_text(FilePath::new(path)).ok())
 }

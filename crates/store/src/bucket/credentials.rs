@@ -1,18 +1,13 @@
 //! Reads credentials in the forms in which tools save them. No error quotes a file's contents.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use waybill_ops::text::{decode, standard_json};
+use waybill_ops::key_files::{read_text, unreadable};
+use waybill_ops::text::standard_json;
 
 use super::dialect::Dialect;
-
-/// A system's bundle of authorities has about a quarter of this.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The first bytes of a binary certificate.
-const DER_START: &[u8] = &[0x30, 0x82];
 
 // Names in the form that `normalize` gives them.
 const AMAZON: KeyNames = KeyNames {
@@ -168,31 +163,6 @@ fn missing(path: &Path, name: &str) -> String {
 /// Returns whether the text can go into an HTTP header.
 pub(super) fn is_word(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-/// Reads a small text file, without its byte order mark and the white space around its lines.
-pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    let read = || {
-        // Opening a pipe would block.
-        let metadata = fs::metadata(path)?;
-        if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-            return Err(io::Error::other("expected a file of at most 1 MiB"));
-        }
-        let mut bytes = Vec::new();
-        File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    };
-    let bytes = read().map_err(|error| unreadable(path, &error))?;
-    if bytes.starts_with(DER_START) {
-        return Err(format!("{} is binary (DER); convert it to PEM", path.display()));
-    }
-    let text = decode(bytes).map_err(|why| format!("{} {why}", path.display()))?;
-    let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim());
-    Ok(lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n"))
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> String {
-    format!("cannot read {}: {error}", path.display())
 }
 
 /// Reads a file, or those files of a directory that have one value or several, by their names.

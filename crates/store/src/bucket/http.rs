@@ -31,7 +31,7 @@ const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
 const VERSION_HEADERS: [&str; 2] = ["x-oss-version-id", "x-cos-version-id"];
 
 /// Reads the certificates in a PEM text.
-pub(super) fn parse_authorities(text: &str) -> Result<RootCertStore, String> {
+fn parse_authorities(text: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
     let certificates = certificates.collect::<Result<Vec<_>, _>>().unwrap_or_default();

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use reqwest::Url;
 use waybill_ops::config::Invalid;
 use waybill_ops::config::broker::PostgresUrl;
+use waybill_ops::key_files::read_text;
 
-use super::credentials::{Secret, read_text};
+use super::credentials::Secret;
 use super::dialect::Dialect;
 
 pub(super) const URL_KEY: &str = "objectStoreUrl";

@@ -17,8 +17,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use waybill_ops::clock::now_ms;
 use waybill_ops::config::Invalid;
+use waybill_ops::key_files::read_text;
 
-use super::credentials::{is_word, read_text};
+use super::credentials::is_word;
 use super::dialect::Dialect;
 use super::errors::generic;
 use super::http::{Transport, body_start};

@@ -13,14 +13,12 @@
 mod combine;
 mod errors;
 mod facts;
-mod login;
 mod pool;
 mod primary;
 mod session;
 mod sessions;
 mod statements;
 mod table;
-mod tls;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,8 +31,8 @@ use tokio_postgres::Row;
 use waybill_ops::config::Invalid;
 
 use self::combine::Combiner;
-use self::login::Login;
 use self::pool::{Lane, Pool};
+use self::primary::Primary;
 use self::statements::{Call, column, first_column};
 use super::interface::{
     Creation, ObjectError, ObjectFolder, ObjectFuture, ObjectInfo, Objects, StrayClaim, TableStats,
@@ -67,7 +65,8 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
-        let login = Login::new(options)?;
+        let primary = Primary::new(options)?;
+        let login = &primary.login;
         if !login.url.ignored.is_empty() {
             let parameters = login.url.ignored.join(", ");
             tracing::warn!(
@@ -77,7 +76,7 @@ impl Database {
         }
         Ok(Self {
             prefix: login.url.name_prefix(),
-            pool: Arc::new(Pool::new(login, options.limits)?),
+            pool: Arc::new(Pool::new(primary, options.limits)?),
             chunk_reads: Combiner::new(Lane::Queries, Call::Read),
             removals: Combiner::new(Lane::Bulk, Call::Remove),
             sizes: Arc::default(),
@@ -250,7 +249,7 @@ impl ObjectFolder for Database {
                 ]
             }
             Some(facts) if self.has_stored.load(Ordering::Relaxed) => {
-                facts.advice(primary.login.replication)
+                facts.advice(primary.replication)
             }
             _ => Vec::new(),
         }

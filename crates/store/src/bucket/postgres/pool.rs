@@ -11,7 +11,6 @@ use waybill_ops::config::Invalid;
 
 use super::errors::{is_disk_full, unavailable};
 use super::facts::Facts;
-use super::login::Login;
 use super::primary::Primary;
 use super::session::Session;
 use super::sessions::{Loan, Sessions};
@@ -66,14 +65,14 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(login: Login, limits: DatabaseLimits) -> Result<Self, Invalid> {
+    pub(super) fn new(primary: Primary, limits: DatabaseLimits) -> Result<Self, Invalid> {
         let invalid = |error: StoreError| Invalid::new(URL_KEY, error.to_string());
         let chunk_runtime = chunk_runtime().map_err(invalid)?;
         // One connection is for finding out why all others hang.
         let leaving = |count: usize| limits.connections.saturating_sub(1 + count).max(1);
         Ok(Self {
-            table: Table::new(&login.url, limits.needs_data),
-            sessions: Sessions::new(Primary::new(login), chunk_runtime.clone()),
+            table: Table::new(&primary.login.url, limits.needs_data),
+            sessions: Sessions::new(primary, chunk_runtime.clone()),
             runtime: shared_runtime().map_err(invalid)?,
             chunk_runtime,
             calls: Semaphore::new(leaving(0)),

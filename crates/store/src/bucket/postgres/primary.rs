@@ -2,18 +2,22 @@
 
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use parking_lot::Mutex;
-use tokio::time::timeout;
 use tracing::info;
+use waybill_ops::config::Invalid;
+use waybill_ops::config::broker::PostgresUrl;
+use waybill_postgres::{Endpoint, Login, Password, address, find_primary};
 
-use super::errors::unavailable;
+use super::errors::{KEYS, for_search, of_connection, unavailable};
 use super::facts::Facts;
-use super::login::{Endpoint, Login, address};
 use super::session::Session;
 use crate::bucket::interface::ObjectError;
+use crate::bucket::options::{BucketCredentials, BucketOptions, Replication};
 
 pub(super) struct Primary {
     pub(super) login: Login,
+    pub(super) replication: Replication,
     known: Mutex<Known>,
 }
 
@@ -26,8 +30,20 @@ struct Known {
 }
 
 impl Primary {
-    pub(super) fn new(login: Login) -> Self {
-        Self { login, known: Mutex::default() }
+    /// Checks the options and the files that they name.
+    pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
+        let url = PostgresUrl::parse(&options.url).map_err(|why| Invalid::new(KEYS.url, why))?;
+        if let Some(key) = options.key_of_buckets() {
+            return Err(Invalid::new(key, "has no meaning for postgres://; remove it"));
+        }
+        let password = match &options.credentials {
+            BucketCredentials::Path(path) if !path.as_os_str().is_empty() => {
+                Password::Path(path.clone())
+            }
+            _ => Password::None,
+        };
+        let login = Login::new(url, password, options.ca_path.clone(), KEYS)?;
+        Ok(Self { login, replication: options.replication, known: Mutex::default() })
     }
 
     pub(super) fn facts(&self) -> Option<Arc<Facts>> {
@@ -43,36 +59,15 @@ impl Primary {
         self.facts().is_some_and(|new| (new.history, new.started) == (old.history, old.started))
     }
 
-    /// Tries each address of each host, beginning with the last primary.
     pub(super) async fn connect(&self) -> Result<Session, ObjectError> {
         let last = self.known.lock().endpoint.clone();
-        let mut hosts = Vec::from_iter(&self.login.url.hosts);
-        hosts.sort_by_key(|host| last.as_ref().is_none_or(|last| last.host != **host));
-        let (mut found, mut failures) = (None, Vec::new());
-        for host in hosts {
-            let mut endpoints = self.login.resolve(host).await.unwrap_or_else(|error| {
-                failures.push((address(host), error));
-                Vec::new()
-            });
-            endpoints.sort_by_key(|endpoint| Some(endpoint) != last.as_ref());
-            for endpoint in endpoints {
-                match self.connect_to(endpoint).await {
-                    // It may have been deposed, so another host may be better.
-                    Ok(session) if session.facts.lacks_standby() => {
-                        found = Some(session);
-                        break;
-                    }
-                    Ok(session) => return Ok(session),
-                    Err(error) => failures.push((address(host), error)),
-                }
-            }
-        }
-        found.ok_or_else(|| join(failures))
+        let open = |endpoint| self.connect_to(endpoint).map_err(for_search);
+        let lacks_standby = |session: &Session| session.facts.lacks_standby();
+        find_primary(&self.login, last, open, lacks_standby).await.map_err(of_connection)
     }
 
     async fn connect_to(&self, endpoint: Endpoint) -> Result<Session, ObjectError> {
-        let opening = timeout(self.login.connect_timeout(), Session::open(&self.login, &endpoint));
-        let session = opening.await.map_err(|_| unavailable("no connection in time"))??;
+        let session = Session::open(&self.login, self.replication, &endpoint).await?;
         let mut known = self.known.lock();
         if let (Some(old), Some(new)) =
             (known.facts.as_ref().and_then(|it| it.history), session.facts.history)
@@ -88,17 +83,5 @@ impl Primary {
         known.endpoint = Some(endpoint);
         known.facts = Some(session.facts.clone());
         Ok(session)
-    }
-}
-
-/// Makes one error of those of several hosts.
-fn join(mut failures: Vec<(String, ObjectError)>) -> ObjectError {
-    failures.dedup();
-    let texts = Vec::from_iter(failures.iter().map(|(host, error)| format!("{host}: {error}")));
-    let is_rejected = failures.iter().any(|(_, error)| matches!(error, ObjectError::Rejected(_)));
-    match failures.as_slice() {
-        [(_, only)] => only.clone(),
-        _ if is_rejected => ObjectError::Rejected(texts.join(". ")),
-        _ => ObjectError::Unavailable(texts.join(". ")),
     }
 }

@@ -12,10 +12,10 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client, Connection, Error, Row, Socket, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use waybill_postgres::{Endpoint, Login};
 
 use super::errors::{classify, rejected, unavailable};
 use super::facts::{FACTS, Facts, HISTORY, History};
-use super::login::{Endpoint, Login};
 use super::statements::{Call, Parameter, first_column};
 use crate::bucket::interface::ObjectError;
 use crate::bucket::options::Replication;
@@ -40,7 +40,11 @@ pub(super) struct Session {
 
 impl Session {
     /// Connects to a server, and refuses it unless it is a primary that keeps what it confirms.
-    pub(super) async fn open(login: &Login, endpoint: &Endpoint) -> Result<Self, ObjectError> {
+    pub(super) async fn open(
+        login: &Login,
+        replication: Replication,
+        endpoint: &Endpoint,
+    ) -> Result<Self, ObjectError> {
         let (config, tls) = login
             .settings(endpoint)
             .map_err(|it| ObjectError::Rejected(format!("{}: {}", it.key, it.reason)))?;
@@ -56,7 +60,7 @@ impl Session {
         if first_column(&rows, "is_read_only")? {
             return Err(unavailable("the server is a standby, or read-only"));
         }
-        check_durability(&rows, login.replication)?;
+        check_durability(&rows, replication)?;
         let history = match wire.drive(client.query_typed(HISTORY, &[])).await? {
             Ok(rows) => Some(History {
                 system: first_column(&rows, "system_identifier")?,
@@ -70,7 +74,7 @@ impl Session {
             wire,
             put: None,
             can_prepare: first_column(&rows, "is_direct")?,
-            replication: login.replication,
+            replication,
             facts: Arc::new(Facts::read(&rows, history, tag, asked_at)?),
             is_new: true,
             has_checked_table: false,

@@ -11,15 +11,10 @@ use tokio_postgres::config::{self, ChannelBinding, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use waybill_ops::config::Invalid;
 use waybill_ops::config::broker::{PostgresHost, PostgresUrl, SslMode};
+use waybill_ops::key_files::{read_text, system_authorities};
 
-use super::errors::unavailable;
-use super::tls;
-use crate::bucket::connection::system_authorities;
-use crate::bucket::credentials::read_text;
-use crate::bucket::interface::ObjectError;
-use crate::bucket::options::{
-    BucketCredentials, BucketOptions, CA_KEY, CREDENTIALS_KEY, Replication, URL_KEY,
-};
+use crate::errors::{Error, SettingNames, unavailable};
+use crate::tls;
 
 const CONNECT_TIMEOUT_SECONDS: u64 = 5;
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
@@ -31,38 +26,51 @@ const SYSTEM: &str = "system";
 
 /// One address of a host. A Unix socket has no `ip`.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Endpoint {
-    pub(super) host: PostgresHost,
+pub struct Endpoint {
+    /// The host as the URL names it.
+    pub host: PostgresHost,
     ip: Option<IpAddr>,
 }
 
-pub(super) struct Login {
-    pub(super) url: PostgresUrl,
-    pub(super) replication: Replication,
-    credentials_path: Option<PathBuf>,
+/// The source of a password.
+pub enum Password {
+    /// The server asks for none.
+    None,
+    /// A file, or the folder of a mounted Secret, which may also name the user and the database.
+    Path(PathBuf),
+    /// The password itself.
+    Text(String),
+}
+
+/// All that is needed to connect to any host of a URL.
+pub struct Login {
+    /// The hosts, and the parameters of their connections.
+    pub url: PostgresUrl,
+    password: Password,
     ca_path: Option<PathBuf>,
+    names: SettingNames,
 }
 
 impl Login {
-    /// Checks the options and the files that they name.
-    pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
-        let url = PostgresUrl::parse(&options.url).map_err(|why| Invalid::new(URL_KEY, why))?;
-        if let Some(key) = options.key_of_buckets() {
-            return Err(Invalid::new(key, "has no meaning for postgres://; remove it"));
-        }
-        let ca_path = match (url.root_certificate.as_str(), &options.ca_path) {
-            ("", path) => path.clone(),
+    /// Checks the settings and the files that they name.
+    ///
+    /// # Errors
+    /// A file is unusable, or two settings contradict each other.
+    pub fn new(
+        url: PostgresUrl,
+        password: Password,
+        ca_path: Option<PathBuf>,
+        names: SettingNames,
+    ) -> Result<Self, Invalid> {
+        let ca_path = match (url.root_certificate.as_str(), ca_path) {
+            ("", path) => path,
             (SYSTEM, None) => None,
             (path, None) => Some(path.into()),
-            (_, Some(_)) => return Err(Invalid::new(CA_KEY, "repeats sslrootcert; remove one")),
+            (_, Some(_)) => return Err(Invalid::new(names.ca, "repeats sslrootcert; remove one")),
         };
-        let credentials_path = match &options.credentials {
-            BucketCredentials::Path(path) if !path.as_os_str().is_empty() => Some(path.clone()),
-            _ => None,
-        };
-        let login = Self { url, replication: options.replication, credentials_path, ca_path };
+        let login = Self { url, password, ca_path, names };
         if login.has_authorities() && login.url.ssl_mode == Some(SslMode::Disable) {
-            return Err(Invalid::new(CA_KEY, "is not used with sslmode=disable; remove one"));
+            return Err(Invalid::new(names.ca, "is not used with sslmode=disable; remove one"));
         }
         for host in &login.url.hosts {
             login.settings(&Endpoint { host: host.clone(), ip: None })?;
@@ -70,17 +78,19 @@ impl Login {
         Ok(login)
     }
 
-    pub(super) fn location(&self) -> String {
+    /// Returns the URL without its user and parameters.
+    #[must_use]
+    pub fn location(&self) -> String {
         let hosts = Vec::from_iter(self.url.hosts.iter().map(address));
         format!("postgres://{}/{}", hosts.join(","), self.url.database)
     }
 
-    pub(super) fn connect_timeout(&self) -> Duration {
+    pub(crate) fn connect_timeout(&self) -> Duration {
         Duration::from_secs(self.url.connect_timeout_seconds.unwrap_or(CONNECT_TIMEOUT_SECONDS))
     }
 
     /// The driver would try the addresses itself, but let a silent one use up the time of all.
-    pub(super) async fn resolve(&self, host: &PostgresHost) -> Result<Vec<Endpoint>, ObjectError> {
+    pub(crate) async fn resolve(&self, host: &PostgresHost) -> Result<Vec<Endpoint>, Error> {
         let endpoint = |ip| Endpoint { host: host.clone(), ip };
         if host.name.starts_with('/') || self.url.host_address.is_some() {
             return Ok(vec![endpoint(self.url.host_address)]);
@@ -92,7 +102,11 @@ impl Login {
         }
     }
 
-    pub(super) fn settings(
+    /// Returns the arguments of the driver for one address.
+    ///
+    /// # Errors
+    /// A file has become unusable.
+    pub fn settings(
         &self,
         Endpoint { host, ip }: &Endpoint,
     ) -> Result<(Config, MakeRustlsConnect), Invalid> {
@@ -118,8 +132,11 @@ impl Login {
             _ => ChannelBinding::Prefer,
         });
         self.add_credentials(&mut config)?;
-        let identity = self.identity().map_err(|why| Invalid::new(URL_KEY, why))?;
-        Ok((config, self.connector(mode, identity).map_err(|why| Invalid::new(CA_KEY, why))?))
+        let identity = self.identity().map_err(|why| Invalid::new(self.names.url, why))?;
+        Ok((
+            config,
+            self.connector(mode, identity).map_err(|why| Invalid::new(self.names.ca, why))?,
+        ))
     }
 
     fn has_authorities(&self) -> bool {
@@ -163,17 +180,26 @@ impl Login {
 
     fn add_credentials(&self, config: &mut Config) -> Result<(), Invalid> {
         let Some(user) = self.or_from_secret(&self.url.user, "username")? else {
-            return Err(Invalid::new(URL_KEY, "names no user; use postgres://user@host/database"));
+            return Err(Invalid::new(
+                self.names.url,
+                "names no user; use postgres://user@host/database",
+            ));
         };
         config.user(user);
         if let Some(database) = self.or_from_secret(&self.url.database, "dbname")? {
             config.dbname(database);
         }
-        if let Some(path) = &self.credentials_path {
-            let file = if path.is_dir() { path.join("password") } else { path.clone() };
-            // A client certificate may be all that the Secret has.
-            if self.url.certificate.is_empty() || file.exists() {
-                config.password(read_line(&file)?);
+        match &self.password {
+            Password::None => {}
+            Password::Text(password) => {
+                config.password(password);
+            }
+            Password::Path(path) => {
+                let file = if path.is_dir() { path.join("password") } else { path.clone() };
+                // A client certificate may be all that the Secret has.
+                if self.url.certificate.is_empty() || file.exists() {
+                    config.password(read_line(&file, self.names.credentials)?);
+                }
             }
         }
         Ok(())
@@ -184,12 +210,15 @@ impl Login {
         if !in_url.is_empty() {
             return Ok(Some(in_url.to_owned()));
         }
-        let file = self.credentials_path.as_ref().map(|dir| dir.join(entry));
-        file.filter(|file| file.exists()).as_deref().map(read_line).transpose()
+        let Password::Path(folder) = &self.password else { return Ok(None) };
+        let file = folder.join(entry);
+        if file.exists() { read_line(&file, self.names.credentials).map(Some) } else { Ok(None) }
     }
 }
 
-pub(super) fn address(PostgresHost { name, port }: &PostgresHost) -> String {
+/// Returns `host:port`.
+#[must_use]
+pub fn address(PostgresHost { name, port }: &PostgresHost) -> String {
     if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
 }
 
@@ -198,13 +227,13 @@ fn given(text: &str) -> Option<&str> {
 }
 
 /// Keeps spaces, which may be part of a password.
-fn read_line(path: &Path) -> Result<String, Invalid> {
+fn read_line(path: &Path, key: &str) -> Result<String, Invalid> {
     let text = waybill_ops::config::read_text(path, SECRET_BYTES_MAX)
-        .map_err(|error| Invalid::new(CREDENTIALS_KEY, error.to_string()))?;
+        .map_err(|error| Invalid::new(key, error.to_string()))?;
     let line = text.trim_end_matches('\n');
     if line.is_empty() || line.contains('\n') {
         let reason = format!("{} must have one line, with the value alone", path.display());
-        return Err(Invalid::new(CREDENTIALS_KEY, reason));
+        return Err(Invalid::new(key, reason));
     }
     Ok(line.to_owned())
 }

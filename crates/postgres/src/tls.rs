@@ -18,10 +18,10 @@ use rustls::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::bucket::http::parse_authorities;
+use crate::errors::SettingNames;
 
 /// Returns a connector that trusts the authorities in a PEM text, or without one any certificate.
-pub(super) fn connector(
+pub(crate) fn connector(
     authorities: Option<&str>,
     checks_name: bool,
     identity: Option<CertifiedKey>,
@@ -30,7 +30,7 @@ pub(super) fn connector(
     let listed = CertificateDer::pem_slice_iter(authorities.unwrap_or_default().as_bytes());
     let verifier = Verifier {
         listed: listed.flatten().collect(),
-        roots: authorities.map(parse_authorities).transpose()?,
+        roots: authorities.map(roots).transpose()?,
         checks_name,
         algorithms: provider.signature_verification_algorithms,
     };
@@ -45,8 +45,18 @@ pub(super) fn connector(
     }))
 }
 
+fn roots(authorities: &str) -> Result<RootCertStore, String> {
+    let listed: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(authorities.as_bytes()).collect();
+    let mut roots = RootCertStore::empty();
+    if roots.add_parsable_certificates(listed.unwrap_or_default()).0 == 0 {
+        return Err("must name a file of certificates in PEM form".to_owned());
+    }
+    Ok(roots)
+}
+
 /// Reads a client certificate and its key. The server judges them, so version 1 works too.
-pub(super) fn identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+pub(crate) fn identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain = Vec::from_iter(CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten());
     if chain.is_empty() {
         return Err("has an sslcert without a certificate; name a PEM file".to_owned());
@@ -64,16 +74,19 @@ fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDe
 }
 
 /// Says what to do about a failed handshake.
-pub(super) fn remedy(error: &Error) -> &'static str {
+pub(crate) fn remedy(error: &Error, SettingNames { url, ca, .. }: SettingNames) -> String {
     if has_cause(error, "UnsupportedCertVersion") {
         "the server's certificate is of X.509 version 1, so issue it again with a subjectAltName"
+            .to_owned()
     } else if matches!(error, Error::AlertReceived(_)) {
-        "check the server's log, and any sslcert and sslkey in objectStoreUrl"
+        format!("check the server's log, and any sslcert and sslkey in {url}")
     } else if is_authority(error) {
-        "put the server's self-signed certificate itself in objectStoreCaPath"
+        format!("put the server's self-signed certificate itself in {ca}")
     } else {
-        "use a host that the server's certificate names as a subjectAltName, and its authority in \
-         objectStoreCaPath"
+        format!(
+            "use a host that the server's certificate names as a subjectAltName, and its \
+             authority in {ca}"
+        )
     }
 }
 
