@@ -1,4 +1,5 @@
 import type { Hook, Send } from "./hooks.js";
+import type { Outbox } from "./outbox.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
@@ -9,6 +10,7 @@ export interface Owner {
   readonly name: string;
   readonly remote: RemoteQueue;
   readonly sendHooks: readonly Hook<Send>[];
+  outbox(): Outbox;
   warnOnce(text: string): void;
 }
 

@@ -2,6 +2,7 @@ import { readFileSync } from "node:fs";
 import { Connection } from "./connection.js";
 import type { Target } from "./events.js";
 import { checkOptions } from "./options.js";
+import type { Outbox } from "./outbox.js";
 import { globals, TEST_SERVER } from "./test-endpoint.js";
 
 const WARNINGS_MAX = 100;
@@ -18,6 +19,8 @@ export interface ClientOptions {
   tlsCa?: string | undefined;
   /** By default `WAYBILL_NAMESPACE`. */
   namespace?: string | undefined;
+  /** The schema of the SQL function `send`; by default `WAYBILL_OUTBOX_SCHEMA`, or `waybill`. */
+  outboxSchema?: string | undefined;
   /** The time during which a call is repeated; by default 30,000. */
   timeoutMs?: number | undefined;
   /** Gets a worker's start and stop, failed attempts and outages; by default `console`. */
@@ -26,6 +29,8 @@ export interface ClientOptions {
 
 /** The connections to one server. A client needs no closing. */
 export class Client {
+  /** @internal */
+  readonly outbox: () => Outbox;
   readonly #connect: (testServer?: ClientOptions) => Connection;
   readonly #warn: (text: string) => void;
   readonly #warnings = new Set<string>();
@@ -39,12 +44,17 @@ export class Client {
       "secretKey",
       "tlsCa",
       "namespace",
+      "outboxSchema",
       "timeoutMs",
       "logger",
     ]);
-    const { timeoutMs = 30_000, logger = console, ...address } = options;
+    const { timeoutMs = 30_000, logger = console, outboxSchema, ...address } = options;
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
     this.#warn = (text) => logger.warn(`waybill: ${text}`);
+    this.outbox = () => ({
+      schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
+      namespace: address.namespace ?? process.env.WAYBILL_NAMESPACE,
+    });
     this.#connect = (testServer) => {
       const target = testServer
         ? targetOf(

@@ -29,8 +29,8 @@ export class Unavailable extends WaybillError {
 export class JobNotFound extends WaybillError {
   override name = "JobNotFound";
 
-  constructor(id: string) {
-    super(`job ${id} or its result is not stored; check the id, the queue and its retention`);
+  constructor(id: string, advice = "check the id, the queue and its retention") {
+    super(`job ${id} or its result is not stored; ${advice}`);
   }
 }
 

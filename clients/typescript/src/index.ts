@@ -16,6 +16,7 @@ export type { JobFunction } from "./job-function.js";
 export { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { SendOptions } from "./message.js";
+export type { Transaction } from "./outbox.js";
 export { Queue, type QueueOptions, work } from "./queue.js";
 export type { Run } from "./run.js";
 export type { ScheduleOptions } from "./schedule.js";

@@ -5,6 +5,7 @@ import { surroundSend } from "./hooks.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
+import { sendIn, type Transaction } from "./outbox.js";
 import { Run } from "./run.js";
 import { ArgumentCheck, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
@@ -43,22 +44,27 @@ export class JobFunction<Args, Result> {
     try {
       const message = newMessage(this.name, args, options, this.#onArgumentChange);
       const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
-      return surroundSend(this.queue.sendHooks, message, (properties) =>
-        this.#store(message, properties, isKeyed),
-      );
+      const transaction = options?.transaction;
+      return surroundSend(this.queue.sendHooks, message, (properties) => {
+        const origin = withDepth(currentTrace());
+        message.properties = properties ? { ...properties, ...origin } : origin;
+        return transaction === undefined
+          ? this.#store(message, isKeyed)
+          : this.#insert(message, transaction);
+      });
     } catch (error) {
       return Promise.reject(error as Error);
     }
   }
 
-  async #store(
-    message: wire.Message,
-    properties: wire.Properties | undefined,
-    isKeyed: boolean,
-  ): Promise<Run<Json<Result>>> {
+  async #insert(message: wire.Message, transaction: Transaction): Promise<Run<Json<Result>>> {
+    const { remote, name } = this.queue;
+    const id = await sendIn(transaction, this.queue.outbox(), name, message);
+    return new Run(remote, id, Date.now());
+  }
+
+  async #store(message: wire.Message, isKeyed: boolean): Promise<Run<Json<Result>>> {
     const { remote } = this.queue;
-    const origin = withDepth(currentTrace());
-    message.properties = properties ? { ...properties, ...origin } : origin;
     const { messageId, tag } = await remote.sends.add(message).catch((cause: unknown) => {
       if (!(cause instanceof Unavailable && message.once)) throw cause;
       // The last try cannot speak for the earlier ones.
@@ -80,10 +86,16 @@ export class JobFunction<Args, Result> {
   }
 
   /** Describes a job for `job.gather` or `queue.schedule`, and sends nothing. */
-  call(args: Sendable<Args>, options?: Omit<SendOptions, "id" | "uniqueKey">): Call<Json<Result>> {
+  call(
+    args: Sendable<Args>,
+    options?: Omit<SendOptions, "id" | "uniqueKey" | "transaction">,
+  ): Call<Json<Result>> {
     const message = newMessage(this.name, args, options, this.#onArgumentChange);
     if (message.once || message.uniqueKey !== undefined) {
       throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
+    }
+    if (options && "transaction" in options && options.transaction !== undefined) {
+      throw new TypeError("a join or a schedule sends its jobs itself; leave out transaction");
     }
     return { target: this, message } as unknown as Call<Json<Result>>;
   }

@@ -3,6 +3,7 @@ import { createHash, randomUUID } from "node:crypto";
 import { encode, isObject, type OnChange } from "./json.js";
 import { type Metadata, toProperties } from "./metadata.js";
 import { checkOptions } from "./options.js";
+import type { Transaction } from "./outbox.js";
 import { milliseconds, timeOf } from "./time.js";
 import type * as wire from "./wire.js";
 
@@ -20,6 +21,7 @@ const SEND_OPTIONS = [
   "uniqueKey",
   "orderKey",
   "metadata",
+  "transaction",
 ] as const;
 
 /** The options of one job. */
@@ -44,6 +46,8 @@ export interface SendOptions {
   orderKey?: string | undefined;
   /** Texts that the handler and its hooks read as `job.metadata`. */
   metadata?: Metadata | undefined;
+  /** A client of PostgreSQL. The job exists if and only if its current transaction commits. */
+  transaction?: Transaction | undefined;
 }
 
 export function newMessage(

@@ -15,6 +15,7 @@ import {
   type Selection,
 } from "./manage.js";
 import { isReload, type Origin, originOf } from "./origin.js";
+import type { Outbox } from "./outbox.js";
 import { RemoteQueue } from "./remote-queue.js";
 import { Schedule, type ScheduleOptions } from "./schedule.js";
 import type { Schema } from "./schema.js";
@@ -182,6 +183,11 @@ export class Queue {
   /** @internal */
   warnOnce(text: string): void {
     this.#client.warnOnce(text);
+  }
+
+  /** @internal */
+  outbox(): Outbox {
+    return this.#client.outbox();
   }
 
   /** @internal */

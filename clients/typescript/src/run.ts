@@ -1,15 +1,25 @@
 import { readCheckpoint } from "./checkpoint.js";
-import { fromFailure, hasCode, isQueueMissing, JobNotFound, Unavailable } from "./errors.js";
+import {
+  fromFailure,
+  hasCode,
+  isQueueMissing,
+  JobNotFound,
+  Unavailable,
+  WaybillError,
+} from "./errors.js";
 import { readEvents } from "./events.js";
 import { changeJobs, readWithMessage } from "./manage.js";
 import { childId } from "./message.js";
 import { checkOptions } from "./options.js";
+import { ABSENCE_CAUSES, isExpected, sentAt } from "./outbox.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { resultOf } from "./result.js";
 import { type Status, statusOf } from "./status.js";
+import { pause } from "./time.js";
 import type * as wire from "./wire.js";
 
 const CANCELS_AT_ONCE = 16;
+const WARN_AFTER_MS = 5000;
 
 type JobEvent =
   ({ event: "status" | "end" } & wire.Job) | { event: "failure"; error: wire.Failure };
@@ -24,21 +34,26 @@ export class Run<Result = unknown> {
   /** With this id, the function's `get` finds the job in any process. */
   readonly id: string;
   readonly #queue: RemoteQueue;
+  /** The time of a send in a transaction, until the server is known to have the job. */
+  #sentAt: number | undefined;
 
   /** @internal */
-  constructor(queue: RemoteQueue, id: string) {
+  constructor(queue: RemoteQueue, id: string, sentAtMs = sentAt(id)) {
     this.#queue = queue;
+    this.#sentAt = sentAtMs;
     this.id = id;
   }
 
   /** Waits for the job's end, through outages. Returns its result, or throws `JobFailed`. */
   async result(options: WaitOptions = {}): Promise<Result> {
     checkOptions(options, ["signal"]);
+    if (this.#sentAt !== undefined) await this.#arrive(Infinity, options.signal);
     return resultOf(this.id, await this.#queue.ends.wait(this.id, options.signal)) as Result;
   }
 
   /** Returns the job's current status. Its `arguments` need a worker's permissions. */
   async status(options: { arguments?: boolean | undefined } = {}): Promise<Status> {
+    if (this.#sentAt !== undefined) await this.#arrive(this.#queue.connection.timeoutMs);
     const job = await (options?.arguments
       ? readWithMessage(this.#queue, this.id)
       : this.#queue.statuses.add(this.id));
@@ -55,6 +70,7 @@ export class Run<Result = unknown> {
 
   /** Lets a failed or expired job begin again at its first attempt. Returns false for any other. */
   async redrive(): Promise<boolean> {
+    if (this.#sentAt !== undefined) await this.#arrive(this.#queue.connection.timeoutMs);
     if ((await changeJobs(this.#queue, "redrive", { id: this.id })) > 0) return true;
     await this.status();
     return false;
@@ -65,6 +81,7 @@ export class Run<Result = unknown> {
     checkOptions(options, ["signal"]);
     const { signal } = options;
     const { connection } = this.#queue;
+    if (this.#sentAt !== undefined) await this.#arrive(Infinity, signal);
     for (let failures = 0; ; failures++) {
       try {
         for await (const event of readEvents<JobEvent>(connection.target, `${this.#path}/events`, {
@@ -84,6 +101,7 @@ export class Run<Result = unknown> {
 
   /** Cancels the job and its descendants. Returns false if the job had already ended. */
   async cancel(): Promise<boolean> {
+    if (this.#sentAt !== undefined) await this.#arrive(this.#queue.connection.timeoutMs);
     const runs: Run[] = [];
     const wasUnfinished = await this.#cancelOne(runs);
     while (runs.length > 0) {
@@ -96,6 +114,33 @@ export class Run<Result = unknown> {
       }
     }
     return wasUnfinished;
+  }
+
+  /** Returns once no relay has to send the job any more. */
+  async #arrive(patienceMs: number, signal?: AbortSignal): Promise<void> {
+    if (!this.id) {
+      throw new WaybillError(
+        "a job with a unique key has no id if it is sent in a transaction, because an unfinished " +
+          "job may stand in for it; use the option id instead",
+      );
+    }
+    const { connection } = this.#queue;
+    const look = () => this.#queue.read({ ids: [this.id], results: false }, signal);
+    // Without a signal, a call would be repeated only for the client's timeout.
+    const until = patienceMs === Infinity ? (signal ?? new AbortController().signal) : undefined;
+    const since = performance.now();
+    let hasWarned = false;
+    while (isExpected(this.#sentAt) && (await connection.repeat(look, until)).jobs.length === 0) {
+      const waitedMs = performance.now() - since;
+      if (waitedMs >= patienceMs) throw new JobNotFound(this.id, ABSENCE_CAUSES);
+      if (waitedMs > WARN_AFTER_MS && !hasWarned) {
+        hasWarned = true;
+        connection.warn(`still waiting for job ${this.id} to reach the server: ${ABSENCE_CAUSES}`);
+      }
+      await pause(Math.min(Math.max(waitedMs / 2, 10), 1000), signal);
+      signal?.throwIfAborted();
+    }
+    this.#sentAt = undefined;
   }
 
   async #cancelOne(children: Run[]): Promise<boolean> {

@@ -21,7 +21,7 @@ import { Scene } from "./scene.js";
 const server = await standalone();
 
 /** The guide's recipes import from these. */
-const RECIPE_PACKAGES = ["@electric-sql", "@sentry", "pino"];
+const RECIPE_PACKAGES = ["@electric-sql", "@sentry", "pg", "pino"];
 
 function install(files: Record<string, string>): string {
   const folder = newFolder();

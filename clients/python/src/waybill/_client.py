@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator
 from urllib.parse import quote, urlsplit
 
 from ._channel import AsyncChannel, BlockingChannel, Channel, QueueSpec
+from ._outbox import Outbox
 from ._transport import Endpoint, Transport, block
 from ._wire import Duration, seconds
 
@@ -32,6 +33,7 @@ class Client:
         tls_ca: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
         timeout: Duration = 30,
+        outbox_schema: str | None = None,
     ) -> None:
         self._settings = {
             "ENDPOINT": endpoint,
@@ -39,6 +41,7 @@ class Client:
             "SECRET_KEY": secret_key,
             "TLS_CA": None if tls_ca is None else os.fspath(tls_ca),
             "NAMESPACE": namespace,
+            "OUTBOX_SCHEMA": outbox_schema,
         }
         self._timeout = seconds(timeout)
         if not self._timeout:
@@ -58,12 +61,21 @@ class Client:
             channel = pool.channels.setdefault(queue, kind(queue, pool.transport, self._channel))
         return channel
 
+    def _setting(self, name: str) -> str:
+        given = self._settings.get(name)
+        return os.environ.get(f"WAYBILL_{name}", "") if given is None else given
+
+    def _outbox(self) -> Outbox:
+        schema = self._setting("OUTBOX_SCHEMA") or "waybill"
+        if not re.fullmatch(r"[a-z0-9_]{1,63}", schema):
+            raise ValueError("the outbox's schema must be 1 to 63 lower-case letters, digits or _")
+        return Outbox(schema, self._setting("NAMESPACE"))
+
     def _endpoint(self) -> Endpoint:
         def setting(name: str) -> str:
             if self._test_endpoint and name != "NAMESPACE":
                 return self._test_endpoint if name == "ENDPOINT" else ""
-            given = self._settings.get(name)
-            return os.environ.get(f"WAYBILL_{name}", "") if given is None else given
+            return self._setting(name)
 
         address = setting("ENDPOINT") or "127.0.0.1"
         url = urlsplit(address if "://" in address else f"//{address}")

@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
@@ -27,6 +28,8 @@ ID_BYTES = 512
 class Function(Definition[R], Generic[P, R]):
     """What `@queue.job` makes of a function."""
 
+    _transaction: object = None
+
     def __init__(
         self, client: Client, queue: QueueSpec, hooks: Hooks, handler: Callable[..., Any], name: str
     ) -> None:
@@ -42,14 +45,16 @@ class Function(Definition[R], Generic[P, R]):
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Sends a job, which is durable on return. Raises `Rejected` or `Unavailable`."""
-        return Run(self, block(self._send(args, kwargs, is_blocking=True)))
+        return self._new_run(block(self._send(args, kwargs, is_blocking=True)))
 
     async def asend(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Like `send`, for asyncio."""
-        return Run(self, await self._send(args, kwargs, is_blocking=False))
+        return self._new_run(await self._send(args, kwargs, is_blocking=False))
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Describes a job for a join or a schedule, and sends nothing."""
+        if self._transaction is not None:
+            raise TypeError("a join or a schedule sends its jobs itself; leave out transaction")
         return Call(self, self._signature.dump_arguments(args, kwargs))
 
     def get(self, id: str) -> Run[R]:
@@ -67,6 +72,7 @@ class Function(Definition[R], Generic[P, R]):
         id: str | None = None,
         order_key: str | None = None,
         metadata: Mapping[str, str] | None = None,
+        transaction: object = None,
     ) -> F:
         """Returns a copy whose jobs have these options.
 
@@ -81,6 +87,8 @@ class Function(Definition[R], Generic[P, R]):
             id: While the server retains a job with this id, `send` returns that job.
             order_key: In an ordered queue, jobs with the same key run one at a time, in order.
             metadata: Texts that the job gets beside its arguments. They add to earlier ones.
+            transaction: A connection or session of PostgreSQL. The job exists if and only if its
+                current transaction commits.
         """
         if priority is not None and priority not in range(10):
             raise ValueError(f"priority must be from 0 to 9, not {priority!r}")
@@ -96,16 +104,32 @@ class Function(Definition[R], Generic[P, R]):
         set_time(fields, expires, "expireAfterMs", "expireAt")
         copy = object.__new__(type(self))
         vars(copy).update(vars(self), _fields=fields)
+        if transaction is not None:
+            copy._transaction = transaction
         return copy
+
+    def _new_run(self, id: str) -> Run[R]:
+        run = Run(self, id)
+        if self._transaction is not None:
+            run._sent_s = time.time()  # An id of the caller's own has no time in it.
+        return run
 
     def _send(self, args: tuple[Any, ...], kwargs: Fields, is_blocking: bool) -> Awaitable[str]:
         message: Fields = self._fields | {"body": self._signature.dump_arguments(args, kwargs)}
         if properties := _trace.current() | _depth.current():
             message["properties"] = message.get("properties", {}) | properties
+        if self._transaction is not None:
+            return self._send_in_transaction(message, is_blocking)
         channel = self._client._channel(self._queue, is_blocking)
         if self._hooks.around_send:
             return self._send_in_hooks(channel, message)
         return channel.send(message)
+
+    async def _send_in_transaction(self, message: Fields, is_blocking: bool) -> str:
+        outbox = self._client._outbox()
+        with contextlib.ExitStack() as stack:
+            self._enter_hooks(stack, message)
+            return await outbox.send(self._transaction, self._queue.name, message, is_blocking)
 
     async def _send_in_hooks(self, channel: Channel, message: Fields) -> str:
         with contextlib.ExitStack() as stack:

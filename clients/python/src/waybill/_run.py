@@ -2,11 +2,13 @@
 
 import contextlib
 import math
-from collections.abc import AsyncGenerator, Generator
+import time
+from collections.abc import AsyncGenerator, Awaitable, Generator
 from typing import Generic, TypeVar, cast
 
-from . import _join, _manage
+from . import _arrival, _join, _manage
 from ._call import Definition
+from ._channel import Channel
 from ._codec import as_json
 from ._errors import Error, JobFailed, JobNotFound, Rejected
 from ._transport import block
@@ -21,6 +23,8 @@ class Run(Generic[R]):
     def __init__(self, function: Definition[R], id: str) -> None:
         self.id = id
         self._function = function
+        # The time of a send in a transaction, until the server is known to have the job.
+        self._sent_s = _arrival.sent_at(id)
 
     def __repr__(self) -> str:
         return f"<Run {self.id} of {self._function._name}>"
@@ -46,11 +50,11 @@ class Run(Generic[R]):
 
     def retry(self) -> bool:
         """Ends the job's backoff, snooze or delay now. Returns False if it waits for none."""
-        return block(_manage.end_delay(self._function._channel(True), self.id))
+        return block(self._retry(is_blocking=True))
 
     async def aretry(self) -> bool:
         """Like `retry`, for asyncio."""
-        return await _manage.end_delay(self._function._channel(False), self.id)
+        return await self._retry(is_blocking=False)
 
     def redrive(self) -> bool:
         """Begins a failed or expired job again. Returns False for any other."""
@@ -62,11 +66,11 @@ class Run(Generic[R]):
 
     def cancel(self) -> bool:
         """Cancels the job and its children. Returns False if it has ended otherwise, or is gone."""
-        return block(_join.cancel(self._function._channel(True), self.id))
+        return block(self._cancel(is_blocking=True))
 
     async def acancel(self) -> bool:
         """Like `cancel`, for asyncio."""
-        return await _join.cancel(self._function._channel(False), self.id)
+        return await self._cancel(is_blocking=False)
 
     def follow(self) -> Generator[Status, None, None]:
         """Yields the job's status at once and after each change. The last one is its end."""
@@ -76,27 +80,64 @@ class Run(Generic[R]):
         """Like `follow`, for `async for`."""
         return self._follow(is_blocking=False)
 
+    def _channel(self, is_blocking: bool) -> Channel:
+        if not self.id:
+            raise Error(
+                "a job with a unique key has no id if it is sent in a transaction, because an "
+                "unfinished job may stand in for it; use the option id instead"
+            )
+        return self._function._channel(is_blocking)
+
+    async def _arrived(self, is_blocking: bool, patience: float | None = None) -> Channel:
+        """Returns the channel once no relay has to send the job any more."""
+        channel = self._channel(is_blocking)
+        if _arrival.is_expected(self._sent_s):
+            await _arrival.arrive(channel, self.id, patience or channel.timeout)
+            self._sent_s = None
+        return channel
+
+    async def _retry(self, is_blocking: bool) -> bool:
+        return await _manage.end_delay(await self._arrived(is_blocking), self.id)
+
+    async def _cancel(self, is_blocking: bool) -> bool:
+        return await _join.cancel(await self._arrived(is_blocking), self.id)
+
     async def _status(self, with_arguments: bool, is_blocking: bool) -> Status:
+        channel = await self._arrived(is_blocking)
         if with_arguments:
-            job = await _manage.read_record(self._function._channel(is_blocking), self.id)
+            job = await _manage.read_record(channel, self.id)
         else:
             job = await self._look(is_blocking)
         return read_status(self._found(job))
 
     async def _redrive(self, is_blocking: bool) -> bool:
-        channel = self._function._channel(is_blocking)
+        channel = self._channel(is_blocking)
         return await _manage.change(channel, "redrive", {"id": self.id}) > 0
 
     async def _wait(self, timeout: Duration | None, is_blocking: bool) -> Fields | None:
         limit = math.inf if timeout is None else seconds(timeout)
-        return await self._function._channel(is_blocking).wait(self.id, limit)
+        channel = self._channel(is_blocking)
+        if not _arrival.is_expected(self._sent_s):
+            return await channel.wait(self.id, limit)
+        deadline = time.monotonic() + limit
+
+        def look() -> Awaitable[Fields | None]:
+            return channel.wait(self.id, max(deadline - time.monotonic(), 0))
+
+        end = await _arrival.look_until(channel, self.id, look, min(limit, _arrival.AGE_MAX_S))
+        if end is None and limit <= _arrival.AGE_MAX_S:
+            raise TimeoutError(
+                f"job {self.id} has not reached the server within {limit:g} s: {_arrival.CAUSES}"
+            )
+        self._sent_s = None
+        return end
 
     async def _look(self, is_blocking: bool) -> Fields | None:
         channel = self._function._channel(is_blocking)
         return await channel.repeat(lambda: channel.status(self.id), channel.timeout)
 
     async def _follow(self, is_blocking: bool) -> AsyncGenerator[Status, None]:
-        channel, last = self._function._channel(is_blocking), None
+        channel, last = await self._arrived(is_blocking, _arrival.AGE_MAX_S), None
         try:
             async with contextlib.aclosing(channel.follow(self.id)) as jobs:
                 async for job in jobs:

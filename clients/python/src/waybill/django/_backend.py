@@ -8,7 +8,9 @@ import time
 from collections.abc import Sequence
 from typing import Any, ParamSpec, TypeVar
 
+from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.tasks import Task, TaskResult
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
@@ -16,11 +18,11 @@ from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 from msgspec.json import decode
 
-from .. import _depth, _trace
+from .. import _arrival, _depth, _trace
 from .._channel import Channel
 from .._client import Client
 from .._codec import dumps
-from .._errors import Rejected
+from .._errors import JobNotFound, Rejected
 from .._function import check_id
 from .._queue import Queue
 from .._transport import block
@@ -33,6 +35,7 @@ R = TypeVar("R")
 
 CLIENT_OPTIONS = set(inspect.signature(Client).parameters)
 QUEUE_OPTIONS = set(inspect.signature(Queue).parameters) - {"name", "client", "ordered"}
+OPTIONS = CLIENT_OPTIONS | QUEUE_OPTIONS | {"database"}
 # A queue's default, which brings back the task of a dead worker.
 QUEUE_RETRIES = 5
 
@@ -48,10 +51,18 @@ class Backend(BaseTaskBackend):
     def __init__(self, alias: str, params: Fields) -> None:
         super().__init__(alias, params)
         options = self.options
-        if unknown := options.keys() - CLIENT_OPTIONS - QUEUE_OPTIONS:
+        if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(
                 f"TASKS[{alias!r}] has the unknown option {min(unknown)!r}; "
-                f"the options are {', '.join(sorted(CLIENT_OPTIONS | QUEUE_OPTIONS))}"
+                f"the options are {', '.join(sorted(OPTIONS))}"
+            )
+        self._database: str | None = options.get("database")
+        if self._database is not None and (
+            self._database not in connections or connections[self._database].vendor != "postgresql"
+        ):
+            raise ImproperlyConfigured(
+                f"the option 'database' of TASKS[{alias!r}] must name an entry of DATABASES "
+                f"that is PostgreSQL, not {self._database!r}"
             )
         self._client = shared_client(**{it: options[it] for it in options if it in CLIENT_OPTIONS})
         self._settings = {it: options[it] for it in options if it in QUEUE_OPTIONS}
@@ -67,7 +78,10 @@ class Backend(BaseTaskBackend):
             raise InvalidTask(str(error)) from None
 
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Fields) -> TaskResult[P, R]:
-        """The task is durable on return. Raises `waybill.Rejected` or `waybill.Unavailable`."""
+        """The task is durable on return, or with the option `database` at its commit.
+
+        Raises `waybill.Rejected` or `waybill.Unavailable`, or the database's error.
+        """
         result = block(self._send(task, args, kwargs, is_blocking=True))
         task_enqueued.send(type(self), task_result=result)
         return result
@@ -113,8 +127,18 @@ class Backend(BaseTaskBackend):
             deliverAt=due if due and due > body["enqueued_at"] else None,
             properties=_trace.current() | _depth.current() or None,
         )
-        id = await self._channel(task.queue_name, is_blocking).send(message)
+        if self._database is None:
+            id = await self._channel(task.queue_name, is_blocking).send(message)
+        elif is_blocking:
+            id = self._insert(self._database, task.queue_name, message)
+        else:
+            # Like the ORM, this runs on the thread that has the connection.
+            id = await sync_to_async(self._insert)(self._database, task.queue_name, message)
         return read_result(task, {"messageId": id, "state": "waiting", "attempts": 0}, body)
+
+    def _insert(self, database: str, queue: str, message: Fields) -> str:
+        outbox = self._client._outbox()
+        return block(outbox.send(connections[database], queue, message, is_blocking=True))
 
     async def _read(self, result_id: str, is_blocking: bool) -> TaskResult[..., Any]:
         queue, _, id = str(result_id).partition(":")
@@ -123,6 +147,11 @@ class Backend(BaseTaskBackend):
         except ValueError:
             raise TaskResultDoesNotExist(f"{result_id!r} is no id of this back end") from None
         channel = self._client._channel(spec, is_blocking)
+        if _arrival.is_expected(_arrival.sent_at(id)):
+            try:
+                await _arrival.arrive(channel, id, channel.timeout)
+            except JobNotFound as error:
+                raise TaskResultDoesNotExist(str(error)) from None
         job = await channel.repeat(lambda: channel.record(id, with_message=True), channel.timeout)
         if not job or (job["state"] == "succeeded" and "endedAt" not in job):
             raise TaskResultDoesNotExist(f"{result_id} is wrong, purged or past its retention")
