@@ -24,6 +24,7 @@ PROXY = target("waybill/waybill-proxy", "shop", "main-proxy-a")
 SIDECAR = target("waybill/waybill-injected", "shop", "billing-a")
 OPERATOR = target("waybill-operator", "waybill", "waybill-operator-a")
 STANDBY = target("waybill-operator", "waybill", "waybill-operator-b")
+RELAY = target("waybill/waybill-outbox", "shop", "shop-outbox-a")
 GROUP = {"consumer_group": "billing"}
 READER = GROUP | {"topic": "orders"}
 
@@ -345,6 +346,19 @@ CASES: dict[str, list[Case]] = {
         never("Broker", "progressing", "RollingOut"),
     ],
     "WaybillBackupFailed": condition("Broker", "degraded", "BackupFailed", 30),
+    "WaybillOutboxRelayDown": [
+        *gauge("waybill_outbox_database_up", RELAY, 1, 0, 5),
+        *gauge("up", RELAY, 1, 0, 5),
+        Silent(one("up", PROXY, step(1, 0))),
+    ],
+    "WaybillOutboxStalled": gauge(
+        "waybill_outbox_oldest_seconds", RELAY | {"queue": "mails"}, 240, 241, 1,
+        ("namespace", "queue"),
+    ),
+    "WaybillOutboxRejectedRows": gauge(
+        "waybill_outbox_rejected_rows", RELAY | {"queue": "mails"}, None, 3, 1,
+        ("namespace", "queue"), "3",
+    ),
     "WaybillResourceStuck": [
         *condition("Topic", "progressing", "BrokerUnreachable", 30, "kind", "reason"),
         never("Broker", "progressing", "DrainingBroker"),

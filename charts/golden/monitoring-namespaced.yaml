@@ -508,6 +508,34 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
+  name: waybill-outbox
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.4.0
+spec:
+  namespaceSelector:
+    matchNames:
+    - team-a
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: waybill-outbox
+  podMetricsEndpoints:
+  - port: admin
+    path: /metrics
+    interval: 30s
+    relabelings:
+    - sourceLabels:
+      - __meta_kubernetes_pod_label_app_kubernetes_io_instance
+      targetLabel: instance_name
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
   name: waybill-proxy
   namespace: waybill-system
   labels:

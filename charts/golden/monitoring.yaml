@@ -792,6 +792,34 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
+  name: waybill-outbox
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.4.0
+    release: prometheus
+spec:
+  namespaceSelector:
+    any: true
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: waybill-outbox
+  podMetricsEndpoints:
+  - port: admin
+    path: /metrics
+    interval: 15s
+    relabelings:
+    - sourceLabels:
+      - __meta_kubernetes_pod_label_app_kubernetes_io_instance
+      targetLabel: instance_name
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
   name: waybill-proxy
   namespace: waybill-system
   labels:
@@ -1152,6 +1180,35 @@ spec:
         summary: User or topic {{ $labels.account }} has used its share of {{ $labels.resource }} at {{ $labels.pod }}
         description: Its further calls are rejected, and clients retry them.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillshareexhausted
+  - name: waybill-outbox
+    rules:
+    - alert: WaybillOutboxRelayDown
+      expr: waybill_outbox_database_up == 0 or up{job=~"(.*/)?waybill-outbox"} == 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: Relay {{ $labels.pod }} does not answer, or cannot read its outbox
+        description: Committed jobs wait in the database, unless another relay sends them.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilloutboxrelaydown
+    - alert: WaybillOutboxStalled
+      expr: max by (namespace, queue) (waybill_outbox_oldest_seconds) > 240
+      for: 1m
+      labels:
+        severity: critical
+      annotations:
+        summary: Committed jobs of queue {{ $labels.queue }} do not reach Waybill
+        description: They are safe in the database. The relay's log names the cause.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilloutboxstalled
+    - alert: WaybillOutboxRejectedRows
+      expr: max by (namespace, queue) (waybill_outbox_rejected_rows) > 0
+      for: 1m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $value }} committed jobs of queue {{ $labels.queue }} cannot be sent'
+        description: They were set aside with their errors, and do not run until you resend them.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilloutboxrejectedrows
   - name: waybill-configuration
     rules:
     - alert: WaybillConfigurationRefused

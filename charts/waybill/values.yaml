@@ -123,7 +123,7 @@ monitoring:
   # Create a ServiceMonitor for the operator. All monitors and rules need the Prometheus operator's
   # CRDs
   serviceMonitor: false
-  # Create PodMonitors for brokers, proxies and injected sidecars
+  # Create PodMonitors for brokers, proxies, injected sidecars and the relays of outboxes
   podMonitors: false
   # Scrape interval
   interval: 30s

@@ -32,6 +32,7 @@ PARTS = """
     tests/conformance/contract tests/conformance/differential tests/conformance/django-tasks
     tests/conformance/failures tests/conformance/interop tests/conformance/jobs-http
     tests/conformance/mixes tests/conformance/objects tests/conformance/postgres
+    tests/conformance/outbox
     tests/conformance/remoting tests/conformance/slots tests/conformance/tools
     scripts/check scripts/lint scripts/rules scripts/unchecked.txt scripts/demo
     scripts/test scripts/runner scripts/soak.py scripts/selftests

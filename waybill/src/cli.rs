@@ -16,7 +16,9 @@ use clap::error::ErrorKind;
 
 use crate::failure::{EXIT_CODES, Failure};
 use crate::output::{self, Format};
-use crate::{bench, commands, completion, console, profile, shutdown, standalone, top, work};
+use crate::{
+    bench, commands, completion, console, outbox, profile, shutdown, standalone, top, work,
+};
 
 const FIRST_JOB: &str = "\
 Run a first job, with each command in its own terminal:
@@ -52,6 +54,9 @@ enum Command {
     /// Run a worker, which starts a program or calls a web server for each job
     #[command(arg_required_else_help = true)]
     Work(Box<work::Args>),
+    /// Send jobs within the transactions of your own PostgreSQL database
+    #[command(subcommand, arg_required_else_help = true)]
+    Outbox(outbox::Command),
     /// Show the console's overview in the terminal
     Top(top::Args),
     /// Serve the web console for running brokers
@@ -152,6 +157,7 @@ impl Cli {
                 | Command::Top(_)
                 | Command::Context(_)
                 | Command::Work(_)
+                | Command::Outbox(outbox::Command::Relay(_))
                 | Command::Backup(commands::backup::Command::Create(_))
         ) {
             shutdown::exit_on_signal();
@@ -166,6 +172,7 @@ impl Cli {
             Command::Import(args) => commands::import::run(args, self.output).await,
             Command::Message(command) => command.run(self.output).await,
             Command::Work(args) => args.run(self.output).await,
+            Command::Outbox(command) => command.run(self.output).await,
             Command::Job(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Broker(command) => command.run(self.output).await,

@@ -17,6 +17,7 @@ mod credentials;
 mod failure;
 mod monitor;
 mod names;
+mod outbox;
 mod output;
 mod profile;
 mod protocol_probe;

@@ -1,6 +1,6 @@
 // Measures the time from a commit until a worker has its job, for bench/outbox.
 //
-//	commits -url postgres://… [-waybill HOST:PORT] [-rate 50] [-seconds 20]
+//	commits -url postgres://… [-waybill HOST:PORT -queue NAME] [-rate 50] [-seconds 20]
 //
 // The application is the same for River with its defaults, and for Waybill's outbox. It prints the
 // milliseconds of all jobs as a JSON array.
@@ -32,7 +32,8 @@ const polls = 4
 
 var (
 	url     = flag.String("url", "", "of the database, which has a table orders")
-	waybill = flag.String("waybill", "", "the endpoint with the queue latency; by default River runs")
+	waybill = flag.String("waybill", "", "its endpoint; by default River runs")
+	queue   = flag.String("queue", "", "a new job queue of Waybill")
 	rate    = flag.Float64("rate", 50, "commits a second, at random times")
 	seconds = flag.Float64("seconds", 20, "of the load")
 	ctx     = context.Background()
@@ -88,7 +89,7 @@ func startWaybill(work func(arguments)) sender {
 				var received struct {
 					Messages []struct{ Body, ReceiptHandle string }
 				}
-				post("topics/latency/groups/latency/receive", `{"max": 32}`, &received)
+				post(fmt.Sprintf("topics/%[1]s/groups/%[1]s/receive", *queue), `{"max": 32}`, &received)
 				for _, message := range received.Messages {
 					var job arguments
 					must(0, json.Unmarshal([]byte(message.Body), &job))
@@ -99,7 +100,7 @@ func startWaybill(work func(arguments)) sender {
 		}()
 	}
 	return func(transaction pgx.Tx, job arguments) {
-		must(transaction.Exec(ctx, "select waybill.send('latency', 'latency', $1)", job))
+		must(transaction.Exec(ctx, "select waybill.send($1, 'latency', $2)", *queue, job))
 	}
 }
 
@@ -135,7 +136,5 @@ func main() {
 	for at := range milliseconds {
 		milliseconds[at] = (<-latencies).Seconds() * 1000
 	}
-	// The last jobs must be acknowledged, or the next measurement would get them.
-	time.Sleep(time.Second)
 	must(0, json.NewEncoder(os.Stdout).Encode(milliseconds))
 }

@@ -22,6 +22,7 @@ def install(version: str) -> Path:
         create = [*CONDA.split(), "python=3.12", "pip", "--prefix"]
     tools = ROOT / "scripts/tools.txt"
     packages = [f"django=={version}", *re.findall(r"(\S+) #.* libraries", tools.read_text())]
+    packages += re.findall(r"^psycopg\S+", tools.read_text(), re.MULTILINE)
 
     def build(folder: Path) -> None:
         environment.install([*create, folder / "env"], installs.LIMIT_S)

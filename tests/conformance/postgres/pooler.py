@@ -1,17 +1,25 @@
 """PgBouncer on loopback. Like CloudNativePG's Pooler, it drops the `options` of a login."""
 
+import contextlib
 import os
 import shutil
 import signal
 import subprocess
+from pathlib import Path
+from typing import Protocol
 
 import postgres
 import pytest
-from database import Site
 from servers import free_ports
 from stages import ROOT
 
 UNPACKED = ROOT / ".cache/tools/pgbouncer/usr"
+
+
+class Site(Protocol):
+    cluster: postgres.Cluster
+    folder: Path
+    stack: contextlib.ExitStack
 
 
 class Pooler:

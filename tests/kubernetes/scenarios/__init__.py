@@ -11,4 +11,4 @@ from .long_jobs import setup, nodes, replicas, endings, outages, mistakes  # noq
 from .pools import under_keda  # noqa: F401
 from .long_jobs import alone  # noqa: F401
 from .pools import celery_pool, deletion, labelled, mesh, crossed  # noqa: F401
-from . import measures, uninstall  # noqa: F401
+from . import outbox, measures, uninstall  # noqa: F401

@@ -72,6 +72,7 @@ fn kind_of(command: &Command) -> CommandKind {
             Backup::List(_) | Backup::Verify { .. } | Backup::Restore(_) => Other,
         },
         Command::Work(_)
+        | Command::Outbox(_)
         | Command::Top(_)
         | Command::Import(_)
         | Command::Context(_)

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -29,14 +29,28 @@ impl Http1Client {
         Self { endpoint: endpoint.to_owned(), headers: identity::credentials(), sender: None }
     }
 
+    /// Lets a send to a missing job queue fail, instead of creating a plain topic.
+    pub(crate) fn for_job_queues(mut self) -> Self {
+        self.headers.insert("waybill-queue", HeaderValue::from_static("true"));
+        self
+    }
+
     /// Returns the body of a successful response.
     pub(crate) async fn post(&mut self, path: &str, body: String) -> Result<Bytes, CallError> {
-        match timeout(CALL_TIMEOUT, self.exchange(path, body)).await {
-            Ok(Ok((status, body))) if status == StatusCode::OK => Ok(body),
-            Ok(Ok((status, body))) => Err(read_error(status, &body)),
-            Ok(Err(error)) => Err(CallError::unavailable(error)),
-            Err(_) => Err(CallError::late()),
+        match self.respond(path, body).await? {
+            (StatusCode::OK, body) => Ok(body),
+            (status, body) => Err(read_error(status, &body)),
         }
+    }
+
+    /// Makes a POST, and returns any response.
+    pub(crate) async fn respond(
+        &mut self,
+        path: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        let response = timeout(CALL_TIMEOUT, self.exchange(path, body)).await;
+        response.map_err(|_| CallError::late())?.map_err(CallError::unavailable)
     }
 
     async fn exchange(

@@ -320,6 +320,32 @@ groups:
           description: Its further calls are rejected, and clients retry them.
           runbook_url: docs/alerts.md#waybillshareexhausted
 
+  - name: waybill-outbox
+    rules:
+      - alert: WaybillOutboxRelayDown
+        expr: waybill_outbox_database_up == 0 or up{job=~"(.*/)?waybill-outbox"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Relay {{ $labels.pod }} does not answer, or cannot read its outbox
+          description: Committed jobs wait in the database, unless another relay sends them.
+          runbook_url: docs/alerts.md#waybilloutboxrelaydown
+      - alert: WaybillOutboxStalled
+        expr: max by (namespace, queue) (waybill_outbox_oldest_seconds) > 240
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Committed jobs of queue {{ $labels.queue }} do not reach Waybill
+          description: They are safe in the database. The relay's log names the cause.
+          runbook_url: docs/alerts.md#waybilloutboxstalled
+      - alert: WaybillOutboxRejectedRows
+        expr: max by (namespace, queue) (waybill_outbox_rejected_rows) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} committed jobs of queue {{ $labels.queue }} cannot be sent"
+          description: They were set aside with their errors, and do not run until you resend them.
+          runbook_url: docs/alerts.md#waybilloutboxrejectedrows
   - name: waybill-configuration
     rules:
       - alert: WaybillConfigurationRefused

@@ -18,7 +18,7 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.podMonitors }}
 {{- $root := . }}
-{{- range $name := list "waybill-broker" "waybill-proxy" "waybill-injected" }}
+{{- range $name := list "waybill-broker" "waybill-proxy" "waybill-injected" "waybill-outbox" }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -42,7 +42,9 @@ spec:
     {{- else }}
     matchLabels:
       app.kubernetes.io/name: {{ $name }}
+      {{- if ne $name "waybill-outbox" }}
       app.kubernetes.io/managed-by: waybill-operator
+      {{- end }}
     {{- end }}
   podMetricsEndpoints:
     - port: {{ ternary "waybill-admin" "admin" (eq $name "waybill-injected") }}
@@ -50,7 +52,7 @@ spec:
       interval: {{ $root.Values.monitoring.interval }}
       {{- if ne $name "waybill-injected" }}
       relabelings:
-        # The Broker or Proxy that a pod belongs to.
+        # The Broker, Proxy or outbox that a pod belongs to.
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: instance_name
       {{- end }}

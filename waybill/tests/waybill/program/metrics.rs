@@ -40,7 +40,7 @@ fn section(title: &str) -> BTreeMap<&'static str, Row> {
     .collect()
 }
 
-/// The string literals in a crate's sources that are names of metrics.
+/// The string literals in a folder of sources that are names of metrics.
 fn in_sources(name: &str, found: &mut BTreeSet<String>) {
     fn walk(dir: &Path, found: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(dir).expect("a directory") {
@@ -62,20 +62,21 @@ fn in_sources(name: &str, found: &mut BTreeSet<String>) {
             }
         }
     }
-    walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), found);
+    walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name), found);
 }
 
 #[test]
 fn the_page_lists_the_metrics_in_the_code() {
     for (title, name) in [
-        ("Every program", "crates/ops"),
-        ("Broker", "broker"),
-        ("Sidecar", "sidecar"),
-        ("Operator", "operator"),
+        ("Every program", "crates/ops/src"),
+        ("Broker", "broker/src"),
+        ("Sidecar", "sidecar/src"),
+        ("Outbox relay", "waybill/src/outbox"),
+        ("Operator", "operator/src"),
     ] {
         let mut code = BTreeSet::new();
         in_sources(name, &mut code);
-        assert!(code.len() > 5, "{name} has metrics: {code:?}");
+        assert!(code.len() > 3, "{name} has metrics: {code:?}");
         // The unit is added by the registry.
         let bare = |family: &str| match family.strip_suffix("_seconds") {
             Some(bare) if code.contains(bare) => bare.to_owned(),

@@ -1,0 +1,164 @@
+"""The SQL function, and the script that installs it."""
+
+import json
+import re
+import time
+from pathlib import Path
+
+import psycopg
+import pytest
+import sqlalchemy
+from harness import ROOT, command
+from harness.command import WAYBILL
+
+NOW_MS = int(time.time() * 1000)
+# A valid value for each field of a send over HTTP.
+OPTIONS = {
+    "keys": ["a", "b"],
+    "properties": {"colour": "red"},
+    "messageGroup": "account-1",
+    "priority": 7,
+    "delayMs": 60_000,
+    "deliverAt": NOW_MS + 3_600_000,
+    "expireAfterMs": 60_000,
+    "expireAt": NOW_MS + 3_600_000,
+    "messageId": "own",
+    "once": True,
+    "tenant": "acme",
+    "uniqueKey": "index",
+}
+NO_OPTIONS = {"body", "bodyBase64", "tag", "liteTopic"}
+INVALID = [
+    ("'a b', 'f'", "the name of a queue"),
+    ("null, 'f'", "the name of a queue"),
+    ("repeat('q', 120), 'f'", "the name of a queue"),
+    ("'q', 'a|b'", "the name of a function"),
+    ("'q', 'waybill.tick'", "the name of a function"),
+    ("'q', 'f', '[1]'", "arguments must be a JSON object"),
+    ("'q', 'f', null", "arguments must be a JSON object"),
+    ("'q', 'f', json_build_object('a', repeat('x', 4194304))", "4 MiB"),
+    ("'q', 'f', '{}', '[]'", "options must be a JSON object"),
+]
+INVALID_OPTIONS = [
+    ({"delay": 5}, '"delay" is unknown'),
+    ({"priority": 10}, "from 0 to 9"),
+    ({"priority": "1"}, "from 0 to 9"),
+    ({"delayMs": 1.5}, "whole number"),
+    ({"delayMs": -1}, "whole number"),
+    ({"deliverAt": NOW_MS // 1000}, "milliseconds since 1970"),
+    ({"deliverAt": 2 * NOW_MS}, "over a year away"),
+    ({"tenant": ""}, "must be a text"),
+    ({"tenant": 17}, "must be a text"),
+    ({"messageId": "a\nb"}, "control characters"),
+    ({"once": False}, "can only be true"),
+    ({"keys": ["a b"]}, "without spaces"),
+    ({"properties": {"a": 1}}, 'unlike "a"'),
+    ({"delayMs": 1, "deliverAt": NOW_MS}, "exclude each other"),
+    ({"expireAfterMs": 1, "expireAt": NOW_MS}, "exclude each other"),
+    ({"priority": 1, "messageGroup": "a"}, "exclude each other"),
+]
+
+
+def test_the_function_knows_every_field_of_a_send(shop):
+    """A new field of a send needs a line in `outbox_problem`, one above, and one in the manual."""
+    fields = shop.get("/v1/openapi.json")["components"]["schemas"]["Message"]["properties"]
+    assert set(fields) == OPTIONS.keys() | NO_OPTIONS
+    page = (ROOT / "docs/outbox.md").read_text()
+    assert not [name for name in OPTIONS if f"`{name}`" not in page]
+    for name in NO_OPTIONS:
+        with pytest.raises(psycopg.errors.InvalidParameterValue, match="parameter|not apply"):
+            shop.send("fields", **{name: "a"})
+    shop.queue("fields")
+    shop.queue("fields-ordered", ordered=True)
+    for name, value in OPTIONS.items():
+        shop.send("fields-ordered" if name == "messageGroup" else "fields", **{name: value})
+    assert shop.flush() == len(OPTIONS)
+
+
+def test_a_job_arrives_as_it_was_written(shop):
+    shop.queue("written")
+    read = shop.reader("written")
+    body = '{"z": "\\u0000 \\"é\\"",  "a": 1.10}'
+    options = '{"tenant": "acme", "priority": 7.000, "uniqueKey": null}'
+    (id,) = shop.sql("select waybill.send('written', 'f', %s, %s)", body, options)
+    (bare,) = shop.sql("select waybill.send('written', null, '[1]')")
+    assert shop.send("written", uniqueKey="index") is None
+    shop.flush()
+    jobs = {job["messageId"]: job for job in read()}
+    assert (jobs[id]["body"], jobs[id]["tag"], jobs[id]["priority"]) == (body, "f", 7)
+    assert jobs[id]["properties"]["tenant"] == "acme"
+    assert (jobs[bare]["body"], jobs[bare].get("tag"), len(jobs)) == ("[1]", None, 3)
+
+
+def test_durations_count_from_the_call(shop):
+    before = time.time() * 1000
+    shop.send("late", delayMs=60_000, expireAfterMs=5_000)
+    (fields,) = shop.sql("select fields from waybill.outbox")
+    assert before - 1 <= fields["deliverAt"] - 60_000 <= time.time() * 1000 + 1
+    assert fields.keys() == {"tag", "messageId", "deliverAt", "expireAt"}
+    assert fields["expireAt"] == fields["deliverAt"] + 5_000
+
+
+def test_a_bad_call_fails_in_its_transaction(shop):
+    connection = shop.connect(autocommit=True)
+    calls = [(f"'q', 'f', '{{}}', '{json.dumps(given)}'", why) for given, why in INVALID_OPTIONS]
+    for arguments, reason in INVALID + calls:
+        with pytest.raises(psycopg.errors.InvalidParameterValue, match=reason):
+            connection.execute(f"select waybill.send({arguments})")
+    assert shop.outbox("status") == {"version": 1, "queues": []}
+
+
+def test_the_trigger_and_the_grants_of_the_manual(shop):
+    shop.queue("mails")
+    read = shop.reader("mails")
+    page = (ROOT / "docs/outbox.md").read_text()
+    blocks = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)```", page, re.DOTALL))
+    admin = shop.cluster.primary.sql
+    shop.sql("create table users (id int)")
+    admin("create role shop; create role relay login; grant insert on users to shop")
+    admin("grant usage on schema waybill to shop")
+    send = "set role shop; select waybill.send('mails', 'welcome')"
+    with pytest.raises(Exception, match="permission denied for function send"):
+        admin(send)
+    shop.sql(blocks["Trigger"] + blocks["Permissions"])
+    shop.install()
+    admin(f"{send}; insert into users values (17)")
+    with pytest.raises(Exception, match="permission denied for table outbox"):
+        admin("set role shop; select from waybill.outbox")
+    shop.send("mails", messageGroup="unordered")
+    url = f"postgres://relay@/app?host={shop.cluster.folder}&port={shop.cluster.primary.port}"
+    assert "sent 2 rows, but a row of mails" in shop.fails("relay", url, "--until-empty")
+    for words in (["status"], ["rejected"], ["resend", "--all"], ["drop", "--all"]):
+        command.run(WAYBILL, "outbox", *words, url)
+    assert sorted(job["body"] for job in read()) == ['{"user" : 17}', "{}"]
+
+
+def test_an_upgrade_keeps_the_rows_and_a_later_version_stays(shop):
+    shop.queue("upgraded")
+    read = shop.reader("upgraded")
+    shop.sql("drop schema waybill cascade")
+    shop.sql(Path(__file__).with_name("version-1.sql").read_text())
+    # As a migration of Alembic runs it, which takes `:name` and `%` for parameters.
+    engine = sqlalchemy.create_engine(shop.url.replace("postgresql:", "postgresql+psycopg:"))
+    shop.stack.callback(engine.dispose)
+    with engine.begin() as connection:
+        connection.execute(sqlalchemy.text(command.run(WAYBILL, "outbox", "sql")))
+    new = shop.send("upgraded")
+    assert shop.outbox("resend", "--all") == {"resent": 1}
+    shop.flush()
+    assert {job["messageId"] for job in read()} == {"waiting", "rejected", new}
+
+    shop.sql("insert into waybill.outbox_version values (1000); drop function waybill.send")
+    shop.install()
+    assert shop.sql("select to_regproc('waybill.send')") == [None]
+
+
+def test_ids_do_not_repeat_when_numbers_do(shop):
+    shop.queue("renumbered")
+    read = shop.reader("renumbered")
+    shop.install("--schema=other")
+    for schema in ("waybill", "other", "waybill"):
+        shop.sql(f"truncate {schema}.outbox restart identity")
+        shop.sql(f"select {schema}.send('renumbered', 'f') from generate_series(1, 50)")
+        assert shop.flush(f"--schema={schema}") == 50
+    assert len(read()) == 150

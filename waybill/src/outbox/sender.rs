@@ -1,0 +1,118 @@
+//! Sends rows to a job queue. Each has `once`, so a row that is sent again stores nothing.
+
+use http::StatusCode;
+use serde_json::Value;
+use waybill_sidecar::http::wire::{ErrorAnswer, SendAnswers};
+
+use super::rows::{Row, Settled};
+use super::verdict::{Verdict, judge};
+use crate::client::{Http1Client, segment};
+
+/// The most characters of an error that are stored with a row.
+const ERROR_CHARS_MAX: usize = 1_000;
+
+/// The result of one try to send a batch.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) settled: Settled,
+    /// The reason why rows have to wait.
+    pub(super) obstacle: Option<String>,
+}
+
+impl Outcome {
+    pub(super) fn count(&self) -> usize {
+        self.settled.sent.len() + self.settled.rejected.len()
+    }
+
+    fn settle(&mut self, rows: &[Row], answers: &SendAnswers) {
+        for (row, verdict) in rows.iter().zip(judge(rows, &answers.results)) {
+            match verdict {
+                Verdict::Stored => self.settled.sent.push(row.number),
+                Verdict::Conflict(other) => {
+                    let error = format!(
+                        "a job of function {other} has this id or unique key, and a queue's \
+                         functions share them; give yours a prefix"
+                    );
+                    self.reject(row, &error);
+                }
+                Verdict::Rejected(error) => self.reject(row, &error.message),
+                Verdict::Blocked(error) => self.obstacle = Some(error.message.clone()),
+                Verdict::Untried => {}
+            }
+        }
+    }
+
+    fn reject(&mut self, row: &Row, error: &str) {
+        // PostgreSQL refuses a text with a null character.
+        let error = error.chars().filter(|character| *character != '\0').take(ERROR_CHARS_MAX);
+        self.settled.rejected.push((row.number, error.collect()));
+    }
+}
+
+enum Refusal {
+    TooLarge(String),
+    Obstacle(String),
+}
+
+pub(super) struct Sender(Http1Client);
+
+impl Sender {
+    pub(super) fn new(endpoint: &str) -> Self {
+        Self(Http1Client::new(endpoint).for_job_queues())
+    }
+
+    pub(super) async fn send(&mut self, queue: &str, rows: &[Row]) -> Outcome {
+        let mut outcome = Outcome::default();
+        let mut parts = vec![rows];
+        while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+            let expected = outcome.count() + part.len();
+            match (self.post(queue, part).await, part) {
+                (Ok(answers), _) => outcome.settle(part, &answers),
+                (Err(Refusal::Obstacle(reason)), _) => outcome.obstacle = Some(reason),
+                (Err(Refusal::TooLarge(error)), [row]) => outcome.reject(row, &error),
+                (Err(Refusal::TooLarge(_)), _) => {
+                    let (front, back) = part.split_at(part.len() / 2);
+                    parts.extend([back, front]);
+                    continue;
+                }
+            }
+            // A later part must not overtake a row that stays.
+            if outcome.count() < expected {
+                break;
+            }
+        }
+        outcome
+    }
+
+    async fn post(&mut self, queue: &str, rows: &[Row]) -> Result<SendAnswers, Refusal> {
+        let path = format!("/v1/topics/{}/messages/batch", segment(queue));
+        let response = self.0.respond(&path, request(rows)).await;
+        let (status, body) = response
+            .map_err(|error| Refusal::Obstacle(format!("no response: {}", error.message())))?;
+        let answers = serde_json::from_slice::<SendAnswers>(&body).ok();
+        if let Some(answers) = answers.filter(|answers| answers.results.len() == rows.len()) {
+            return Ok(answers);
+        }
+        let reason = match serde_json::from_slice::<ErrorAnswer>(&body) {
+            Ok(ErrorAnswer { error }) if error.status == 0 && status == StatusCode::BAD_REQUEST => {
+                "the sidecar is older than this relay; upgrade it".to_owned()
+            }
+            Ok(ErrorAnswer { error }) => error.message,
+            Err(_) => format!("HTTP status {status} from a server that is no Waybill sidecar"),
+        };
+        // A proxy in between may have a limit of its own.
+        Err(match status {
+            StatusCode::PAYLOAD_TOO_LARGE => Refusal::TooLarge(reason),
+            _ => Refusal::Obstacle(reason),
+        })
+    }
+}
+
+/// The fields pass as they are, so a relay needs no upgrade for a new option.
+fn request(rows: &[Row]) -> String {
+    let entries = Vec::from_iter(rows.iter().map(|row| {
+        let fields = row.fields.strip_prefix('{').unwrap_or(&row.fields);
+        format!("{{\"once\":true,\"body\":{},{fields}", Value::from(row.body.as_str()))
+    }));
+    format!("{{\"messages\":[{}],\"partial\":true}}", entries.join(","))
+}
