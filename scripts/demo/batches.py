@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cluster import Program, new_cluster
-from programs import LIMIT_S, waybill
+from programs import LIMIT_S, wait_until, waybill
 
 LEASES = 1_000
 SWITCH = "enableBatchChangeInvisibleTime"
@@ -67,10 +67,11 @@ def measure(settings: dict[str, int]) -> Cost:
             began = time.monotonic()
             call(sidecar, "DELETE", f"/groups/billing/sessions/{SESSION}", {}).close()
             # The sidecar tracks a receipt handle until the broker has confirmed its release.
-            while sidecar.count("waybill_sidecar_receipts_held"):
-                if time.monotonic() > began + LIMIT_S:
-                    sys.exit(f"the leases were not released within {LIMIT_S} s")
-                time.sleep(0.005)
+            wait_until(
+                "the leases are released",
+                lambda: not sidecar.count("waybill_sidecar_receipts_held"),
+                pause_s=0.005,
+            )
             seconds = time.monotonic() - began
         requests = count_changes(broker) - requests_before
         syncs = broker.count("waybill_store_syncs_total") - syncs_before

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster import Program, new_cluster
-from programs import LIMIT_S, Workers, waybill
+from programs import Workers, wait_until, waybill
 
 SWITCH = "enableGrpcChannelReceiptHandleRenew"
 # With renewal on, a lease lasts for 60 s. A job that outlasts it shows who renews it.
@@ -37,20 +37,12 @@ def describe_group(broker: Program) -> dict[str, list[dict[str, int]]]:
 
 def wait_for_two_members(broker: Program) -> None:
     """Waits until the second worker could take the job."""
-    end = time.monotonic() + LIMIT_S
-    while len(describe_group(broker).get("members", ())) < 2:
-        if time.monotonic() > end:
-            sys.exit(f"the second worker has not joined within {LIMIT_S} s")
-        time.sleep(0.5)
+    wait_until("both workers join", lambda: len(describe_group(broker).get("members", ())) >= 2)
 
 
 def wait_for_ack(broker: Program) -> None:
     """Waits until the broker counts the job as finished."""
-    end = time.monotonic() + LIMIT_S
-    while describe_group(broker)["topics"][0]["lag"]:
-        if time.monotonic() > end:
-            sys.exit(f"the job's ack has not reached the broker within {LIMIT_S} s")
-        time.sleep(0.5)
+    wait_until("the job is acknowledged", lambda: not describe_group(broker)["topics"][0]["lag"])
 
 
 def run(trial: Trial, python: Path) -> str:

@@ -9,6 +9,7 @@ import queue
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -38,6 +39,15 @@ def waybill(command: str, address: str, text: str = "") -> str:
     if done.returncode:
         sys.exit(done.stderr)
     return done.stdout
+
+
+def wait_until(what: str, holds: Callable[[], bool], pause_s: float = 0.2) -> None:
+    """Waits for the condition that `what` describes, and exits if it takes too long."""
+    end = time.monotonic() + LIMIT_S
+    while not holds():
+        if time.monotonic() > end:
+            sys.exit(f"expected within {LIMIT_S} s that {what}")
+        time.sleep(pause_s)
 
 
 class Workers:

@@ -3,7 +3,7 @@
 import re
 from collections import Counter
 from itertools import zip_longest
-from os.path import normpath
+from os.path import normpath, relpath
 from pathlib import Path
 
 from rules import tree
@@ -42,6 +42,16 @@ def anchors(page: Path) -> set[str]:
         names.add(f"{name}-{seen[name]}" if seen[name] else name)
         seen[name] += 1
     return names
+
+
+def broken_links() -> list[str]:
+    """Every relative link of a Markdown page leads to a file."""
+    return [
+        f"{relpath(page, ROOT)}: nothing at {target}"
+        for page in tree.tracked("*.md")
+        for target in links(page)
+        if not (page.parent / target.partition("#")[0]).exists()
+    ]
 
 
 def missing_sections() -> list[str]:

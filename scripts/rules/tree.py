@@ -73,22 +73,6 @@ def long_files():
     return [f"{path.relative_to(ROOT)}: {n} lines, at most {RUST_LINES_MAX}" for path, n in counts if n > RUST_LINES_MAX]
 
 
-def broken_links():
-    """Every relative link of a Markdown page leads to a file."""
-    found = []
-    for page in tracked("*.md"):
-        is_code = False
-        for number, line in lines(page):
-            if line.startswith("```"):
-                is_code = not is_code
-            if is_code:
-                continue
-            for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", line):
-                if not re.match(r"[a-z]+:", target) and not (page.parent / target).exists():
-                    found.append(f"{where(page, number)}: nothing at {target}")
-    return found
-
-
 # Programs with a table of keys. A key must be read by the program, or by a public method beside the table.
 KEYS = ["sidecar", "broker"]
 

@@ -10,7 +10,7 @@ from unittest import mock
 
 import failed
 import stages
-from rules import tree
+from rules import manual, tree
 from runner.process import Process
 from runner.run import run_all
 
@@ -204,8 +204,8 @@ class Tree(unittest.TestCase):
         self.assertFalse(unread("config.get().page_size"))
 
     def test_broken_links(self):
-        self.assertTrue(self.check(tree.broken_links, "a.md", "see [b](b.md#top)"))
-        self.assertFalse(self.check(tree.broken_links, "a.md", "see [a](a.md#top), [b](https://example.org), [c](#c)"))
+        self.assertTrue(self.check(manual.broken_links, "a.md", "see [b](b.md#top)"))
+        self.assertFalse(self.check(manual.broken_links, "a.md", "see [a](a.md#top), [b](https://example.org), [c](#c)"))
 
 
 if __name__ == "__main__":
