@@ -307,7 +307,7 @@ impl Receipts {
     /// but adoption ends.
     pub async fn wait_for_clients(&self, limit: Duration) {
         self.shared.with(|core, _| core.stop_adopting());
-        self.wait_until(limit, |_| !self.shared.read(|core, _| core.has_awaited_leases())).await;
+        self.wait_until(limit, |core| !core.has_awaited_leases()).await;
     }
 
     /// Stops renewing and waits up to `limit` until all leases are released or left to expire.
@@ -324,8 +324,8 @@ impl Receipts {
             next = self.shared.with(|core, now| core.release(now, from, RELEASE_AT_ONCE));
             tokio::task::yield_now().await;
         }
-        self.wait_until(until.saturating_duration_since(Instant::now()), |stats| {
-            is_drained(policy, stats)
+        self.wait_until(until.saturating_duration_since(Instant::now()), |core| {
+            is_drained(policy, &core.stats())
         })
         .await;
         self.shared.read(|core, _| DrainReport {
@@ -340,13 +340,16 @@ impl Receipts {
         self.shared.read(|core, _| core.stats())
     }
 
-    /// Waits up to `limit` for a condition on the counts.
-    async fn wait_until(&self, limit: Duration, is_done: impl Fn(&Stats) -> bool) {
+    /// Waits up to `limit` for a condition on the table.
+    async fn wait_until(&self, limit: Duration, is_done: impl Fn(&ReceiptTable) -> bool) {
         let until = Instant::now() + limit;
         loop {
             let mut progress = std::pin::pin!(self.shared.progress.notified());
             progress.as_mut().enable();
-            if is_done(&self.stats()) || timeout_at(until, progress).await.is_err() {
+            // `with` would wake this very loop.
+            if self.shared.read(|core, _| is_done(core))
+                || timeout_at(until, progress).await.is_err()
+            {
                 return;
             }
         }
