@@ -5,6 +5,11 @@ use crate::message::properties;
 
 /// The user property with a message's own deadline, in milliseconds since 1970.
 pub const DEADLINE: &str = "WAYBILL_DEADLINE";
+/// In a dead letter, a second copy of [`DEADLINE`].
+///
+/// A program that sends the letter again passes on both. The job would expire at once, so a
+/// deadline that both name does not count if it has passed before the send.
+pub const EARLIER_DEADLINE: &str = "WAYBILL_EARLIER_DEADLINE";
 
 /// Reads a value of [`DEADLINE`]. One before 2001 is most likely in seconds, and so is invalid.
 #[must_use]
@@ -34,7 +39,9 @@ impl Expiry {
     /// Returns the deadline of a message that entered its queue at `queued_ms`, if it has one.
     #[must_use]
     pub fn deadline_ms(&self, queued_ms: i64, raw_properties: &str) -> Option<i64> {
-        let own = properties::get(raw_properties, DEADLINE).and_then(parse_deadline);
+        let time = |name| properties::get(raw_properties, name).and_then(parse_deadline);
+        let own =
+            time(DEADLINE).filter(|ms| *ms > queued_ms || time(EARLIER_DEADLINE) != Some(*ms));
         let of_group = self.after_ms.map(|after_ms| queued_ms.saturating_add(after_ms));
         own.into_iter().chain(of_group).min()
     }

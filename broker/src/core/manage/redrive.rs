@@ -418,6 +418,7 @@ fn restore_message(mut message: StoredMessage, group: &str, topic: &TopicInfo) -
         properties::DLQ_ORIGIN_MESSAGE_ID,
         properties::HOLDER_DEATHS,
         waybill_protocol::expiry::DEADLINE,
+        waybill_protocol::expiry::EARLIER_DEADLINE,
         properties::LAST_ERROR,
         waybill_protocol::job::CAUSE,
         properties::ORIGIN_MESSAGE_ID,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::warn;
+use waybill_protocol::expiry::{DEADLINE, EARLIER_DEADLINE};
 use waybill_protocol::job::{CAUSE, CHECKPOINT, FAILED_FOR_GOOD, JobState};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
@@ -142,6 +143,8 @@ impl Settler {
         set_if_it_fits(&mut raw, CHECKPOINT, note.checkpoint.as_deref());
         set_if_it_fits(&mut raw, CAUSE, Some(word_of(letter.cause)));
         set_if_it_fits(&mut raw, properties::LAST_ERROR, note.error.as_deref());
+        let deadline = properties::get(&message.properties, DEADLINE);
+        set_if_it_fits(&mut raw, EARLIER_DEADLINE, deadline);
         // If the origin does not fit into the properties, omit it rather than lose the message.
         if raw.len() <= limits::PROPERTIES_BYTES_MAX {
             message.properties = raw;

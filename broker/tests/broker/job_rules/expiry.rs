@@ -1,6 +1,7 @@
 //! No attempt of a job begins after its deadline.
 
 use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::message::properties;
 use waybill_protocol::remoting::{
     HOLDER_DIED_WITH, HOLDER_WORKS_ON, PopMessageRequestHeader, SubscriptionGroupConfig,
 };
@@ -138,4 +139,22 @@ async fn an_interrupted_job_resumes_after_its_deadline_until_it_fails_or_snoozes
         release(&rig, &resumed[2], &[("suspend", "true")]).await;
         assert_eq!((sweep(&rig).await, lag(&rig)), (2, 1), "only the undelivered one stays");
     }
+}
+
+#[tokio::test]
+async fn a_dead_letter_that_is_sent_again_runs_unless_it_gets_a_new_deadline() {
+    let rig = rig_with(&[("expire.action", "dead-letter")]).await;
+    send(&rig, "late", &[(DEADLINE, &(START_MS + MINUTE).to_string())]).await;
+    rig.clock.advance(HOUR);
+    assert!(rig.drain_ids("g", "t").await.is_empty());
+    rig.group("reader").await;
+    let letter = rig.pop("reader", "%DLQ%g", 1, HOUR).await.remove(0).message.properties;
+    let own = properties::iter(&letter).filter(|(name, _)| !properties::is_reserved(name));
+    let mut copied = Vec::from_iter(own);
+    send(&rig, "copy", &copied).await;
+    let deadline = (START_MS + 2 * MINUTE).to_string();
+    copied.retain(|(name, _)| *name != DEADLINE);
+    copied.push((DEADLINE, &deadline));
+    send(&rig, "late-again", &copied).await;
+    assert_eq!(rig.drain_ids("g", "t").await, ["copy"]);
 }
