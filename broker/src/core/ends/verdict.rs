@@ -124,7 +124,7 @@ fn is_late_failure(facts: &DeliveryFacts, outcome: JobOutcome) -> bool {
 
 /// Finds the changes that would undo an outcome or a stall. The lease's state decides on the rest.
 fn judge_change(facts: &DeliveryFacts, event: LeaseEvent) -> Verdict {
-    use LeaseEvent::{Change, Extend, Interrupt, Nack, Renew, Reschedule, Snooze};
+    use LeaseEvent::{Change, Extend, Interrupt, Nack, Refund, Renew, Reschedule, Snooze};
     let job = &facts.job;
     // The worker of a stalled job lives, so its renewals and extensions go on arriving.
     if facts.is_stalled
@@ -138,8 +138,8 @@ fn judge_change(facts: &DeliveryFacts, event: LeaseEvent) -> Verdict {
         }
     }
     match event {
-        // An administrator may move the delay that an outcome has set.
-        Reschedule => Verdict::Apply,
+        // An administrator or the broker may move the delay that an outcome has set.
+        Reschedule | Refund => Verdict::Apply,
         Renew if facts.has_reported => too_late(facts, Obstacle::EndOfDelivery),
         // A listener may return a failure after its worker has reported the job's end. That end has
         // removed the note, so the group's setting has to stand in for it.

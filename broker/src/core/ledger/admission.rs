@@ -14,7 +14,7 @@ use waybill_schedule::{Cutoff, LeaseLimits, Shortfall, Usage};
 use super::outage::SparedJobs;
 use super::queue::Queue;
 use super::rates::{RateView, limit_of};
-use super::types::{HolderLoad, InFlightLimit, Lease};
+use super::types::{HolderLoad, InFlightLimit, Lease, LeaseState, ReleaseCause};
 
 /// The settings and circumstances of one attempt.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub enum LeftRetries {
         /// The time for which other members may come for it.
         head_start_ms: i64,
     },
-    /// Every one.
+    /// Every one, and the jobs that were refunded so that another member can try them.
     All,
 }
 
@@ -65,7 +65,10 @@ impl LeftRetries {
                 lease.counted() >= max_attempts.saturating_sub(1).max(1)
                     && now_ms.saturating_sub(lease.deadline_ms()) < head_start_ms
             }
-            Self::All => lease.counted() > 0,
+            Self::All => {
+                lease.counted() > 0
+                    || lease.state == LeaseState::Released(ReleaseCause::Undelivered)
+            }
         }
     }
 }

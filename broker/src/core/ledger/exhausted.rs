@@ -43,7 +43,9 @@ impl Ledger {
             // Keep the order in which the messages were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
             for taken in due {
-                let Some(row) = queue.get(taken.offset) else { continue };
+                queue.refund_followers(*id, taken.offset, now, changes);
+                let row = queue.get(taken.offset).filter(|row| row.is_exhausted(max_attempts));
+                let Some(row) = row else { continue };
                 match reader.examine_row(*id, taken.offset, row) {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.

@@ -9,14 +9,18 @@
 //! would hold up the good ones behind it. So once the queue *stands still*, the worker goes on with
 //! first attempts, and leaves only the retries. That ends when another member receives a job.
 //!
+//! These attempts are *on credit*. A success of the worker shows that the jobs were bad. Until
+//! then, a member that finds nothing to do gets them as first attempts, without their retry delay:
+//! had the worker paused, they would have waited for that member.
+//!
 //! Before it is failing, a worker would use up the retries of its first few jobs. So from its first
 //! failure on, it takes a job's last retry only if it finds nothing else and no other member comes
 //! for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::admission::LeftRetries;
-use super::types::Lease;
+use super::types::{DeliveryRef, Lease};
 
 /// The jobs in a row after which a worker is failing.
 const FAILED_JOBS_MIN: u32 = 5;
@@ -33,13 +37,15 @@ const STANDSTILL_MS_MAX: i64 = 30_000;
 /// A job that runs this much longer than twice the slowest failure counts as a success. A healthy
 /// worker would otherwise have one slot for as many hours as its trial takes.
 const OUTLASTED_MS: i64 = 10_000;
+/// The most attempts that a worker has on credit. So long a series is no run of bad jobs.
+const CREDIT_MAX: usize = 10_000;
 /// A streak is forgotten this long after its last failure, since its worker may have left.
 const FORGOTTEN_MS: i64 = 3_600_000;
 /// The most workers with a streak. A further one replaces the one that connected first.
 const STREAKS_MAX: usize = 4_096;
 
 /// The failures of one worker since its last success. Times are lease times.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct Streak {
     jobs: u32,
     failed_trials: usize,
@@ -51,6 +57,8 @@ struct Streak {
     refused_ms: Option<i64>,
     /// The longest time from such a refusal until a sound member received a job.
     longest_gap_ms: i64,
+    /// The deliveries that it got in place of a pause, oldest first.
+    on_credit: VecDeque<DeliveryRef>,
 }
 
 impl Streak {
@@ -63,6 +71,7 @@ impl Streak {
         // of them, and a broken worker would fail the first attempt of nearly every job.
         let patience_ms = (2 * self.longest_gap_ms).clamp(STANDSTILL_MS, STANDSTILL_MS_MAX);
         self.refused_ms.is_some_and(|refused_ms| now_ms - refused_ms >= patience_ms)
+            && self.on_credit.len() < CREDIT_MAX
     }
 }
 
@@ -143,6 +152,42 @@ impl Streaks {
                 streak.longest_gap_ms = streak.longest_gap_ms.max(now_ms - refused_ms);
             }
         }
+    }
+
+    /// Records the deliveries that a failing worker has got in place of a pause.
+    pub(in crate::core) fn record_credit(
+        &mut self,
+        holder: u32,
+        deliveries: impl Iterator<Item = DeliveryRef>,
+    ) {
+        if let Some(streak) = self.0.get_mut(&holder) {
+            streak.on_credit.extend(deliveries);
+        }
+    }
+
+    /// Takes up to `max` attempts on credit that have failed, and whose retry is not due yet.
+    pub(in crate::core) fn take_refunds<'a>(
+        &mut self,
+        now_ms: i64,
+        max: usize,
+        lease_at: impl Fn(u32, u64) -> Option<&'a Lease>,
+    ) -> Vec<DeliveryRef> {
+        let mut refunds = Vec::new();
+        for Streak { on_credit, .. } in self.0.values_mut() {
+            let mut running = Vec::new();
+            while refunds.len() < max
+                && let Some(delivery) = on_credit.pop_front()
+            {
+                let lease = lease_at(delivery.queue, delivery.offset);
+                match lease.filter(|lease| lease.pop_time_ms == delivery.pop_time_ms) {
+                    Some(lease) if lease.is_leased(now_ms) => running.push(delivery),
+                    Some(lease) if lease.is_live(now_ms) => refunds.push(delivery),
+                    _ => {}
+                }
+            }
+            on_credit.extend(running);
+        }
+        refunds
     }
 
     /// Records that all members are failing, so that none has a long pause when the cause ends.

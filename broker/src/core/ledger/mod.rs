@@ -11,6 +11,7 @@
 //! - `rates`: slow rates, and the rates of keys
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
+//! - `followers`: the rest of an ordered batch whose first message has failed
 //! - `health`: workers that fail one job after another
 //! - `adoption`: leases that another sidecar may renew
 //! - `outage`: clients that return after they were cut off
@@ -38,6 +39,7 @@ mod exhausted;
 mod expiry;
 mod explain;
 mod fairness;
+mod followers;
 pub(in crate::core) mod health;
 mod isolation;
 mod lease;

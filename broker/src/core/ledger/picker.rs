@@ -294,7 +294,11 @@ impl<'a> Picker<'a> {
         }
         let permit = self.admit(queue, Candidate::Row(&lease))?;
         let max_attempts = self.allowance.facts.max_attempts;
-        match self.read(|reader| reader.examine_row(id, offset, &lease)) {
+        let verdict = self.read(|reader| reader.examine_row(id, offset, &lease));
+        if verdict == Verdict::Deliver && lease.order_group.is_some() && lease.has_failed() {
+            self.examined += queue.refund_followers(id, offset, self.now_ms, self.changes);
+        }
+        match verdict {
             Verdict::Stop => return Err(Refusal::Queue),
             Verdict::Deliver if lease.is_exhausted(max_attempts) => {
                 self.reader.failed(self.now_ms, id, offset, &lease);

@@ -161,6 +161,16 @@ pub struct LeasedBatch {
 }
 
 impl LeasedBatch {
+    pub(in crate::core) fn deliveries(&self) -> impl Iterator<Item = DeliveryRef> {
+        let pop_time_ms = self.pop_time_ms;
+        let messages = self.messages.iter();
+        messages.map(move |&LeasedMessage { queue, offset, .. }| DeliveryRef {
+            queue,
+            offset,
+            pop_time_ms,
+        })
+    }
+
     /// Records the refusal of a candidate.
     pub(super) fn note(&mut self, reason: Blocked) {
         match reason {

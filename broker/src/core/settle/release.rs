@@ -184,6 +184,26 @@ impl Settler {
         drop(self.release(group_topic, ledger, self.state.now(), &releases));
     }
 
+    /// Gives back attempts that a failing worker had on credit. Returns whether there were any.
+    #[cold]
+    pub(in crate::core) fn refund_for(
+        &self,
+        group_topic: &GroupTopic,
+        client: Option<&str>,
+        max: usize,
+    ) -> bool {
+        let refund = |delivery| LeaseChange::new(delivery, 0, LeaseEvent::Refund);
+        let deliveries = self.state.take_refunds(group_topic, client, max);
+        let refunds: Vec<_> = deliveries.into_iter().map(refund).collect();
+        if !refunds.is_empty()
+            && let Some(ledger) = group_topic.open_ledger()
+        {
+            // No need to wait: if the write fails, the jobs are retried after their delay.
+            drop(self.release(group_topic, ledger, self.state.now(), &refunds));
+        }
+        !refunds.is_empty()
+    }
+
     pub(super) fn release(
         &self,
         group_topic: &GroupTopic,

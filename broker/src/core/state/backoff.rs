@@ -7,8 +7,8 @@ use parking_lot::MutexGuard;
 use super::State;
 use super::group_topic::GroupTopic;
 use super::health::HealthTable;
-use crate::core::ledger::LeasedBatch;
 use crate::core::ledger::health::Backoff;
+use crate::core::ledger::{DeliveryRef, LeasedBatch};
 
 /// The time for which the result of a walk over all members, or all streaks, stands.
 const REVIEW_MS: i64 = 100;
@@ -98,8 +98,30 @@ impl State {
                 let holder = self.holders.find(client);
                 of.health.table.lock().streaks.record_refusal(self.now(), holder);
             }
+            Some(Backoff::FirstAttempts) => {
+                let holder = self.holders.find(client);
+                of.health.table.lock().streaks.record_credit(holder, batch.deliveries());
+            }
             _ => {}
         }
+    }
+
+    /// Takes up to `max` attempts to refund for a receive that has found nothing. Locks the ledger.
+    ///
+    /// A sidecar's watch names no client, and may be the only sign of an idle member.
+    pub(in crate::core) fn take_refunds(
+        &self,
+        of: &GroupTopic,
+        client: Option<&str>,
+        max: usize,
+    ) -> Vec<DeliveryRef> {
+        let holder = self.holders.find(client);
+        let Some(ledger) = of.open_ledger() else { return Vec::new() };
+        let streaks = &mut of.health.table.lock().streaks;
+        if streaks.failed_jobs(holder).is_some() {
+            return Vec::new();
+        }
+        streaks.take_refunds(self.now(), max, |queue, offset| ledger.get(queue, offset))
     }
 
     /// Returns whether a retry is due, and another member has failed fewer jobs in a row.

@@ -3,7 +3,8 @@
 use waybill_protocol::job::JobOutcome;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SubscriptionGroupConfig,
+    Command, NAMED_BY_CLIENT, NotificationRequestHeader, NotificationResponseHeader,
+    PopMessageRequestHeader, SubscriptionGroupConfig,
 };
 
 use crate::jobs::report;
@@ -234,5 +235,51 @@ async fn without_retries_the_pauses_hold_and_grow_beside_a_busy_worker() {
         assert!(receive(&rig, "doubted", 8).await.is_empty(), "{rest_ms}");
         rig.clock.advance(1);
         assert_eq!(fail(&rig, "doubted", 8, HOUR_MS).await, 1);
+    }
+}
+
+/// Lets `doubted` fail the whole backlog: eight jobs within its pauses, and 22 in place of them.
+async fn failed_backlog() -> Rig {
+    let rig = backlog(30).await;
+    stand_still(&rig, HOUR_MS).await;
+    assert_eq!(fail(&rig, "doubted", 32, HOUR_MS).await, 22);
+    rig
+}
+
+#[tokio::test]
+async fn an_idle_worker_gets_the_jobs_that_a_pause_would_have_left_to_it() {
+    let rig = failed_backlog().await;
+    assert!(receive(&rig, "doubted", 32).await.is_empty());
+    let jobs = receive(&rig, "sound", 20).await;
+    assert_eq!(Vec::from_iter(jobs.iter().map(Got::attempt)), [1; 20]);
+    assert_eq!(jobs[0].id(), "9");
+    // A bad job fails there too, and then waits for its retry like any other.
+    assert_eq!(fail(&rig, "sound", 32, HOUR_MS).await, 2);
+    assert!(receive(&rig, "sound", 32).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_sidecars_watch_finds_such_a_job_and_the_failing_worker_leaves_it() {
+    let rig = failed_backlog().await;
+    let watch = NotificationRequestHeader {
+        consumer_group: "g".into(),
+        topic: "t".into(),
+        queue_id: -1,
+        ..Default::default()
+    };
+    let answer = rig.ok(Command::request(request::NOTIFICATION).with_header(&watch)).await;
+    assert!(answer.header::<NotificationResponseHeader>().unwrap().has_msg);
+    assert!(receive(&rig, "doubted", 32).await.is_empty());
+    let rig = rig.reopen();
+    assert_eq!(receive(&rig, "sound", 1).await[0].attempt(), 1);
+}
+
+#[tokio::test]
+async fn after_a_success_of_the_doubted_worker_its_failures_keep_their_delay() {
+    let rig = failed_backlog().await;
+    rig.send("t", "good").await;
+    rig.ack("g", "t", &receive(&rig, "doubted", 1).await[0].handle).await;
+    for client in ["sound", "doubted"] {
+        assert!(receive(&rig, client, 32).await.is_empty());
     }
 }

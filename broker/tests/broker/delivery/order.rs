@@ -1,8 +1,10 @@
 //! Ordered consumption within message groups, tested through requests to a real broker.
 
 use crate::support::{Got, Rig, got};
-use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{PopMessageRequestHeader, SubscriptionGroupConfig};
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{
+    Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SubscriptionGroupConfig,
+};
 
 async fn rig(queues: i32) -> Rig {
     let rig = Rig::new();
@@ -232,5 +234,43 @@ async fn message_groups_with_equal_hashes_are_served_side_by_side_and_in_order()
             let rest: Vec<_> = (1..=70).map(|number| format!("{name}-{number:02}")).collect();
             assert_eq!(rig.drain_in_order("g", "t").await, rest);
         }
+    }
+}
+
+/// A simple consumer cannot run the first message, and must not begin the others before it.
+#[tokio::test]
+async fn the_followers_of_a_stopped_batch_keep_their_attempts() {
+    for (retry_max_times, is_swept) in [(0, false), (0, true), (2, false), (2, true)] {
+        let mut rig = rig(1).await;
+        rig.group_with(SubscriptionGroupConfig {
+            group_name: "g".into(),
+            consume_message_orderly: true,
+            retry_max_times,
+            ..Default::default()
+        })
+        .await;
+        for id in ["bad", "2", "3"] {
+            rig.send_in_group("t", id, "orders").await;
+        }
+        let receive = async |rig: &Rig| {
+            let header = rig.pop_command("g", "t", 32, 10_000);
+            let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);
+            pop.ext.set(NAMED_BY_CLIENT, "true");
+            got(&rig.ok(pop).await)
+        };
+        for attempt in 1..=retry_max_times + 1 {
+            let batch = receive(&rig).await;
+            assert_eq!((batch[0].id(), batch[0].attempt()), ("bad".to_owned(), attempt));
+            rig.clock.advance(10_000);
+            rig = rig.reopen();
+        }
+        if is_swept {
+            rig.broker.core().settle.end_last_attempts().await.unwrap();
+        }
+        let rest = receive(&rig).await;
+        assert_eq!(ids(&rest), ["2", "3"]);
+        assert_eq!(Vec::from_iter(rest.iter().map(Got::attempt)), [1, 1]);
+        rig.group("reader").await;
+        assert_eq!(rig.drain_ids("reader", "%DLQ%g").await, ["bad"]);
     }
 }

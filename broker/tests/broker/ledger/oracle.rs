@@ -192,8 +192,11 @@ impl Oracle {
         assert!(popped.messages.len() + popped.dead.len() <= args.max, "more than asked for");
         assert!(popped.pop_time_ms >= now);
         assert_eq!(popped.pop_time_ms + popped.invisible_ms, now + args.invisible_ms);
+        let mut lost = self.lost_answer(args, topic, ledger.is_ordered());
+        if ledger.is_ordered() {
+            self.note_refunds(now, popped, topic, ledger);
+        }
         let before = self.clone();
-        let mut lost = before.lost_answer(args, topic, ledger.is_ordered());
         // A suspect limits the load of its holder in a repeated receive too.
         let is_suspect = |id: &Id| {
             before.model_leases(id.0, id.1).is_some_and(|model_leases| model_leases.deaths > 0)
@@ -317,6 +320,25 @@ impl Oracle {
         let full = popped.messages.len() + popped.dead.len() >= args.max;
         if !full && !popped.more && !topic.stopped.get() && !again && !suspects {
             self.check_complete(args, popped, topic, ledger, &busy);
+        }
+    }
+
+    /// Records the refunds of a pop. Only an expired follower whose client timed it may get one.
+    fn note_refunds(&mut self, now: i64, popped: &LeasedBatch, topic: &Topic, ledger: &Ledger) {
+        let group = |id: Id| topic.queues[id.0 as usize].all[id.1 as usize].group;
+        let mut batches = BTreeSet::new();
+        for (id, state) in &mut self.states {
+            let State::Open(lease) = state else { continue };
+            let is_follower = !batches.insert((id.0, group(*id), lease.pop_time));
+            let is_delivered = popped.messages.iter().any(|job| (job.queue, job.offset) == *id);
+            let is_refunded = ledger.get(id.0, id.1).is_some_and(|row| {
+                if is_delivered { row.attempts == lease.attempts } else { row.is_released() }
+            });
+            if is_follower && lease.heard && lease.deadline <= now && is_refunded {
+                lease.uncounted = true;
+                // Like a death, the refund is then the lease's last change.
+                lease.heard = false;
+            }
         }
     }
 

@@ -37,7 +37,7 @@ pub struct Delivery {
     claims: Vec<DeadlineClaim>,
     /// The true time at which the lease was last known to be live.
     pub(super) alive: i64,
-    /// Whether a change asked not to count this delivery as an attempt.
+    /// Whether a change asked not to count this delivery as an attempt, or it may be refunded.
     pub(super) suspended: bool,
     /// Whether a change reported the holder's death, which need not count as an attempt.
     pub(super) holder_died: bool,

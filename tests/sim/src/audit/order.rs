@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Audit, MessageLocation, Promise};
+use crate::plan::GROUPS;
 
 /// The members of each message group.
 #[derive(Debug, Default)]
@@ -76,6 +77,12 @@ impl Audit {
                 {
                     let what = format!("{location} for {group} comes with the retry of {before}");
                     self.broken(Promise::Retries, what);
+                }
+                // A simple consumer may stop before this message, which then uses no attempt.
+                if group == GROUPS[1]
+                    && let Some(last) = &mut self.history(location, group).last
+                {
+                    last.suspended |= last.pop_time == pop_time;
                 }
                 continue;
             }

@@ -228,9 +228,15 @@ impl Audit {
             self.check_choice(&location, group, &body, since);
             let history = self.histories.get(&(location.clone(), group.to_owned()));
             let last = history.and_then(|history| history.last.as_ref());
+            // The first attempt of a failing worker may be refunded, without its retry delay.
+            let is_on_credit = last.is_some_and(|last| {
+                let is_failing = last.holder.as_deref().is_some_and(|id| self.may_back_off(id));
+                last.attempt == 1 && last.nack.is_some() && is_failing
+            });
             let new = PoppedMessage {
                 after_death: last.is_some_and(|last| self.may_count_as_death(&asked.broker, last)),
-                after_crash: last.is_some_and(|it| self.may_be_spared(&asked.broker, group, it)),
+                after_crash: is_on_credit
+                    || last.is_some_and(|it| self.may_be_spared(&asked.broker, group, it)),
                 pop_time: header.pop_time,
                 invisible: header.invisible_time,
                 wanted_ms,
@@ -242,6 +248,9 @@ impl Audit {
             let gone_after = self.gone_after_ms;
             // A lease may end early once no sidecar has vouched for its holder for long enough.
             let excuse = |holder: &str, since: i64| {
+                if is_on_credit {
+                    return since;
+                }
                 liveness.map_or(i64::MAX, |liveness| liveness.returned(holder, since, gone_after))
             };
             let history = self.histories.entry((location.clone(), group.to_owned())).or_default();

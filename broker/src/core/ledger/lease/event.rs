@@ -45,6 +45,8 @@ pub enum LeaseEvent {
     },
     /// An administrator moves the deadline.
     Reschedule,
+    /// The attempt is given back, because its failure or expiry says nothing about the job.
+    Refund,
     /// The holder gets more time because the broker or its sidecar was away, even after the deadline.
     Outage,
     /// The broker crashed soon after the delivery. The deadline stays.
@@ -60,7 +62,7 @@ impl LeaseEvent {
             Self::Extend { .. } | Self::Heartbeat => ChangedBy::Extension,
             Self::Change { .. } => ChangedBy::Unknown,
             Self::Nack | Self::Fail | Self::Snooze | Self::Interrupt => ChangedBy::Client,
-            Self::Timeout | Self::Abandon | Self::Undelivered => ChangedBy::Return,
+            Self::Timeout | Self::Abandon | Self::Undelivered | Self::Refund => ChangedBy::Return,
             Self::Stop | Self::HolderDeath { .. } | Self::Outage | Self::Crash => ChangedBy::Broker,
             Self::Reschedule => ChangedBy::Operator,
         }
@@ -98,6 +100,12 @@ impl LeaseChange {
     #[must_use]
     pub fn new(lease: DeliveryRef, invisible_ms: i64, event: LeaseEvent) -> Self {
         Self { lease, invisible_ms, event, by: event.initiator(), client_chose_duration: None }
+    }
+
+    /// Creates a sidecar's extension for time in a buffer. Unlike a renewal, nobody adopts it.
+    #[must_use]
+    pub fn for_buffer(lease: DeliveryRef, invisible_ms: i64) -> Self {
+        Self { by: ChangedBy::Unknown, ..Self::new(lease, invisible_ms, LeaseEvent::Renew) }
     }
 
     /// Creates the immediate release of a message that nobody received.

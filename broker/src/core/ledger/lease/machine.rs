@@ -90,7 +90,7 @@ impl Lease {
             Timeout => Some(Ending::TimedOut),
             HolderDeath { .. } => Some(Ending::Lost),
             Confirm | Renew | Extend { .. } | Heartbeat | Change { .. } => None,
-            Reschedule | Outage | Crash => None,
+            Reschedule | Refund | Outage | Crash => None,
         };
         let may_free_slot = lease.is_released() || matches!(event, Change { .. } | Reschedule);
         Some(Transition { lease, ending, may_free_slot })
@@ -113,7 +113,11 @@ impl Lease {
             }
             (Unconfirmed, E::Crash) if self.is_managed() => InDoubt,
             (Unconfirmed | InDoubt | Transferring | Running { .. }, E::Outage) => state,
-            (_, E::Confirm | E::Crash | E::Outage) => return None,
+            (Released(Failed), E::Refund) if self.is_live(now_ms) => Released(Undelivered),
+            (Unconfirmed | Running { .. }, E::Refund) if !self.is_live(now_ms) => {
+                Released(Undelivered)
+            }
+            (_, E::Confirm | E::Crash | E::Outage | E::Refund) => return None,
             _ if !self.is_live(now_ms) => return None,
 
             // The sidecar that renews a lease does not see a nack that goes through another one.

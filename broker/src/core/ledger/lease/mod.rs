@@ -99,7 +99,9 @@ impl Lease {
     /// Returns whether a sidecar has chosen the lease's duration, and renews it.
     pub(in crate::core) fn is_managed(&self) -> bool {
         let is_as_delivered = self.holder != 0 && self.changes == 0;
-        !self.client_chose_duration && (self.is_adoptable() || is_as_delivered)
+        let is_extended_for_buffer = self.renewals > 0 && self.changed_by == ChangedBy::Unknown;
+        !self.client_chose_duration
+            && (self.is_adoptable() || is_as_delivered || is_extended_for_buffer)
     }
 
     /// Returns whether a worker may have the job, and has not said what became of it.

@@ -22,7 +22,7 @@ use super::pick::{Demand, Pick};
 use super::poll::{Attempt, Poll, PollOutcome, Scan, Wait};
 use super::waiter::{GroupWakeup, WaitRole, Wakeup};
 use crate::core::ledger::health::Backoff;
-use crate::core::ledger::{DeliveryRef, Facts, LeasedBatch, Mode, Precedence, admit};
+use crate::core::ledger::{Facts, LeasedBatch, Mode, Precedence, admit};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::line::Load;
 use crate::core::state::queues::has_levels;
@@ -106,12 +106,7 @@ impl Receiver {
 
     /// Releases messages whose client has given up during the pop, without counting the attempt.
     fn release_undelivered(&self, resolved: &ResolvedPop, popped: &LeasedBatch) {
-        let deliveries = popped.messages.iter().map(|taken| DeliveryRef {
-            queue: taken.queue,
-            offset: taken.offset,
-            pop_time_ms: popped.pop_time_ms,
-        });
-        self.settle.release_undelivered(&resolved.group_topic, deliveries);
+        self.settle.release_undelivered(&resolved.group_topic, popped.deliveries());
     }
 }
 
@@ -196,6 +191,12 @@ impl Poll for PopPoll<'_> {
         }
         if pick.is_backing_off {
             return Ok(self.stand_aside(BACKOFF_RECHECK_MS));
+        }
+        if resolved.group_topic.health.has_streaks()
+            && !pick.batch.is_group_limited
+            && receiver.settle.refund_for(&resolved.group_topic, pop.client_id.as_deref(), pop.max)
+        {
+            return Ok(Attempt::Again);
         }
         self.shortfall = pick.shortfall;
         Ok(Attempt::Wait(Wait {
