@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use futures::future::join_all;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::internal::FOR_BUFFER;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
@@ -42,13 +43,17 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult 
     let by = ChangedBy::of_request(command.ext.get(CHANGED_BY));
     let died_with = number(command.ext.get(HOLDER_DIED_WITH));
     let works_on = command.ext.get(HOLDER_WORKS_ON).and_then(|said| said.parse().ok());
-    let entry = LeaseChange {
+    let mut entry = LeaseChange {
         lease: parse(broker, &header.extra_info, header.queue_id, header.offset)?,
         invisible_ms: header.invisible_time,
         event: decode_event(by, header.suspend == Some(true), died_with, works_on),
         by,
         client_chose_duration: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
     };
+    if command.ext.get(CHANGED_BY) == Some(FOR_BUFFER) {
+        let names = (header.consumer_group.as_str(), header.topic.as_str());
+        entry = for_buffer(broker, names, &entry, header.suspend == Some(true));
+    }
     record_work(broker, command, &[entry]);
     let effects =
         broker.core().settle.change(&header.consumer_group, &header.topic, &[entry]).await?;
@@ -220,13 +225,14 @@ fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result
 
 /// Treats the changes that a holder has asked for as signs of its life.
 fn record_work(broker: &Broker, command: &Command, changes: &[LeaseChange]) {
-    let sign = |by| match by {
+    let sign = |change: &LeaseChange| match change.by {
+        _ if change.event == LeaseEvent::Renew => Some(SignOfWork::Renewal),
         ChangedBy::Client => Some(SignOfWork::End),
         ChangedBy::Extension => Some(SignOfWork::Call),
         ChangedBy::Renewal => Some(SignOfWork::Renewal),
         _ => None,
     };
-    broker.record_work(command, changes.iter().filter_map(|it| Some((it.lease, sign(it.by)?))));
+    broker.record_work(command, changes.iter().filter_map(|it| Some((it.lease, sign(it)?))));
 }
 
 fn too_many(entries: usize, max: usize) -> BrokerError {
@@ -250,13 +256,32 @@ fn change_entry(
     }
     check_invisible(entry.invisible_time)?;
     let by = ChangedBy::of_request(entry.changed_by.as_deref());
-    Ok(LeaseChange {
+    let change = LeaseChange {
         lease: parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?,
         invisible_ms: entry.invisible_time,
         event: decode_event(by, entry.suspend, entry.holder_died_with, entry.holder_works_on),
         by,
         client_chose_duration: entry.named_by_client,
-    })
+    };
+    if entry.changed_by.as_deref() == Some(FOR_BUFFER) {
+        let names = (header.consumer_group.as_str(), header.topic.as_str());
+        return Ok(for_buffer(broker, names, &change, entry.suspend));
+    }
+    Ok(change)
+}
+
+/// Returns what a change with the word [`FOR_BUFFER`] does in a group and topic.
+fn for_buffer(
+    broker: &Broker,
+    names: (&str, &str),
+    asked: &LeaseChange,
+    may_be_stuck: bool,
+) -> LeaseChange {
+    if may_be_stuck {
+        broker.core().settle.change_for_stuck_job(names, asked.lease, asked.invisible_ms)
+    } else {
+        LeaseChange::for_buffer(asked.lease, asked.invisible_ms)
+    }
 }
 
 /// Returns the event that the fields of a change describe.

@@ -1,6 +1,6 @@
 //! The one description of a lease change, from the renewal schedule to the wire.
 
-use waybill_protocol::{handle::ReceiptHandle, remoting::ChangedBy};
+use waybill_protocol::{handle::ReceiptHandle, internal::FOR_BUFFER, remoting::ChangedBy};
 
 /// A new deadline for one lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,11 @@ pub struct LeaseChange {
 pub enum Cause {
     /// The sidecar renews a lease that is due.
     Renewal,
+    /// With renewal off, the sidecar extends a lease for its job's time in the client's buffer.
+    BufferTime {
+        /// The job may still be there. Its broker decides, and may leave the deadline as it is.
+        may_be_stuck: bool,
+    },
     /// A simple consumer extends its lease.
     Extension {
         /// The client asked not to count this delivery as an attempt.
@@ -60,6 +65,7 @@ impl Cause {
     pub fn suspends(self) -> bool {
         match self {
             Self::Extension { suspend } | Self::Nack { suspend } => suspend,
+            Self::BufferTime { may_be_stuck } => may_be_stuck,
             _ => matches!(
                 self,
                 Self::Interrupted | Self::Stopped | Self::Undelivered | Self::Unwanted
@@ -88,10 +94,19 @@ impl Cause {
         }
     }
 
+    /// Returns the value of the field `changedBy`.
+    pub(crate) fn word(self) -> Option<&'static str> {
+        match self {
+            Self::BufferTime { .. } => Some(FOR_BUFFER),
+            _ => self.names().0.word(),
+        }
+    }
+
     /// Returns what a Waybill broker records, and the metric label `caller`.
     pub(crate) fn names(self) -> (ChangedBy, &'static str) {
         match self {
             Self::Renewal => (ChangedBy::Renewal, "Renewal"),
+            Self::BufferTime { .. } => (ChangedBy::Unknown, "Renewal"),
             Self::Extension { .. } => (ChangedBy::Extension, "Extension"),
             Self::Nack { .. } | Self::Interrupted => (ChangedBy::Client, "Client"),
             Self::WorkLimit => (ChangedBy::Return, "WorkLimit"),

@@ -9,6 +9,7 @@
 //! - `causes`: jobs that no worker knows, or that keep getting stuck
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `slow_pops`: leases whose first write is slow
+//! - `buffer_time`: leases whose jobs may be stuck in a buffer
 //! - `write_watch`: the time that writes take
 //! - `pace`: checkpoints that outrun retention
 //! - `stalls`: attempts whose reports have ceased
@@ -20,6 +21,7 @@ mod ack;
 mod adoption;
 pub(crate) mod apply;
 mod attempts;
+mod buffer_time;
 mod causes;
 mod comeback;
 pub(crate) mod dead_letters;

@@ -1,5 +1,6 @@
 //! Which message a consumer gets, for how long, and how often.
 
+mod buffer_time;
 mod departures;
 mod failing_workers;
 mod fairness;

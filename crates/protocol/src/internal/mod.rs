@@ -3,6 +3,7 @@
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
+pub mod loopback;
 pub mod members;
 pub mod pools;
 pub mod repeats;
@@ -21,6 +22,11 @@ pub const DROPPED_STORED_AT: &str = "droppedStoredAt";
 pub const POP_BATCH_SIZE: &str = "batchSize";
 /// The highest [`POP_BATCH_SIZE`].
 pub const POP_BATCH_SIZE_MAX: u16 = 256;
+
+/// The `changedBy` of an extension for a job's time in a buffer, which no sidecar may adopt.
+///
+/// With `suspend`, the job may still be in that buffer, behind one that does not end.
+pub const FOR_BUFFER: &str = "buffer";
 
 /// Ext field of responses from a broker with a slow disk: the time to add to each call's timeout.
 ///

@@ -38,7 +38,7 @@ impl MessageService {
         };
         let mut request =
             Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
-        if let Some(word) = cause.names().0.word() {
+        if let Some(word) = cause.word() {
             request.ext.set(CHANGED_BY, word);
         }
         if let Some(leased) = cause.died_with() {
@@ -48,7 +48,9 @@ impl MessageService {
             request.ext.set(HOLDER_WORKS_ON, works_on.to_string());
         }
         let mut timeout = self.request_timeout();
-        if cause == Cause::Renewal && self.inner.features.is_apache(&lease.handle.broker_name) {
+        if matches!(cause, Cause::Renewal | Cause::BufferTime { .. })
+            && self.inner.features.is_apache(&lease.handle.broker_name)
+        {
             // Only this response has the new handle, so a retry cannot replace it.
             timeout = timeout.saturating_mul(2);
         }
@@ -78,7 +80,7 @@ impl MessageService {
                 suspend: cause.suspends(),
                 holder_died_with: cause.died_with(),
                 holder_works_on: cause.works_on(),
-                changed_by: cause.names().0.word().map(str::to_owned),
+                changed_by: cause.word().map(str::to_owned),
                 ..BatchChangeInvisibleEntry::default()
             });
         let body = BatchChangeInvisibleBody { entries: entries.collect() };

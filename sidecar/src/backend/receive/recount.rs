@@ -80,8 +80,7 @@ impl MessageService {
                     live.push((LeaseKey::new(broker, topic, (*queue, *offset, *pop)), i64::MAX));
                 }
                 if let Some(heir) = &heir {
-                    let adopts = service.inner.config.get().enable_proxy_auto_renew;
-                    let leases = inherited_leases(broker, &list, request.invisible_ms, adopts);
+                    let leases = inherited_leases(broker, &list, request.invisible_ms);
                     heir.inherit_leases(&request.client_id, &request.group, &leases);
                 }
                 highest = highest.max(epoch);
@@ -140,22 +139,14 @@ fn have_all_revoked_jobs(counts: &[Option<BrokerCount>]) -> bool {
     members > 1 && affected.len() >= members
 }
 
-/// Returns the live leases that began with at least `length_ms` and were never changed.
-///
-/// A lease that an earlier sidecar has extended is offered for adoption. A sidecar that `adopts`
-/// nothing inherits that one too, or its job would expire in the buffer after all.
-fn inherited_leases(
-    broker: &str,
-    list: &LeaseList,
-    length_ms: i64,
-    adopts: bool,
-) -> Vec<InheritedLease> {
+/// Returns the live leases that began with at least `length_ms`, or were extended for a buffer.
+fn inherited_leases(broker: &str, list: &LeaseList, length_ms: i64) -> Vec<InheritedLease> {
     let is_inherited = |lease: &&LeaseView| {
         let is_unchanged =
             lease.changes == 0 && lease.invisible_time >= length_ms.saturating_sub(POP_AHEAD_MS);
-        let is_extended =
-            lease.changes > 0 && lease.changed_by.as_deref() == ChangedBy::Renewal.word();
-        lease.deadline > list.now && (is_unchanged || (is_extended && !adopts))
+        // Every other change of a push consumer's lease names its initiator.
+        let is_extended = lease.changes > 0 && lease.changed_by.is_none();
+        lease.deadline > list.now && (is_unchanged || is_extended)
     };
     let inherited = |lease: &LeaseView| InheritedLease {
         topic: lease.topic.clone(),

@@ -63,10 +63,9 @@ impl ReceiptTable {
         let holder = Holder { client: &lease.client, group: &lease.group, topic: &lease.topic };
         let deadline = now.saturating_add(lease.left_ms.max(TRANSIT_MS));
         // After a flip of the switch, a renewed lease can look like one that never is, and so be
-        // inherited. The broker's offer corrects that, unless our own extension has caused it.
+        // inherited. The broker's offer corrects that.
         if let Some(slot) = self.find_delivery(holder, &handle)
             && self.adopted_start(slot).is_some()
-            && !self.first_lengths.contains_key(&slot)
             && self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Keep)
         {
             self.drop_entry(slot, DropReason::Replaced);

@@ -3,7 +3,7 @@
 //! Such a lease should last for its whole length from the start of the job. A client starts a
 //! buffered job when it finishes an earlier one, so a lease is extended only if it is about to
 //! expire and the client has finished an earlier job since the delivery. The new deadline is one
-//! length after that end. A client that hangs finishes nothing, and so gets no extension.
+//! length after that end. `stuck.rs` has the rule for a client that finishes nothing.
 
 use std::iter::successors;
 
@@ -12,6 +12,7 @@ use super::{
     entry::{DueAction, TrackedLease},
     renew::{LAST_CALL_MS, round_down, round_up},
 };
+use crate::batching::Cause;
 use crate::receipts::types::{Holder, InheritedLease, Mode, ReceivedLease, RenewalRule};
 
 /// The responses to concurrent receives may reach a client's buffer in any order within this time.
@@ -20,20 +21,29 @@ const REORDER_MS: i64 = 1_000;
 const SEARCH_MAX: usize = 256;
 
 impl ReceiptTable {
-    /// Returns the later deadline that a lease needs because its job may have waited in a buffer.
-    pub(super) fn owed_deadline(&self, now: i64, slot: u32) -> Option<i64> {
+    /// Returns the extension that a lease needs because of its job's time in a buffer.
+    fn owed_extension(&self, now: i64, slot: u32) -> Option<(Cause, i64)> {
         let entry = self.entries.get(slot)?;
         let length_ms = self.first_lengths.get(&slot).copied().unwrap_or(entry.invisible_ms());
-        let owed = self.work(slot)?.since.saturating_add(length_ms);
-        if owed > entry.deadline.max(now) { Some(owed) } else { None }
+        let work = self.work(slot)?;
+        let is_later = |deadline: i64| deadline > entry.deadline.max(now);
+        let from_start = work.since.saturating_add(length_ms);
+        if is_later(from_start) {
+            return Some((Cause::BufferTime { may_be_stuck: false }, from_start - now));
+        }
+        let from_now = now.saturating_add(length_ms).min(work.ends());
+        if is_later(from_now) && self.may_be_stuck(now, slot) {
+            return Some((Cause::BufferTime { may_be_stuck: true }, from_now - now));
+        }
+        None
     }
 
-    /// Returns the duration to ask for, and remembers the length that the new handle will lack.
-    pub(super) fn begin_extension(&mut self, now: i64, slot: u32) -> Option<i64> {
-        let owed = self.owed_deadline(now, slot)?;
+    /// Returns the extension to ask for, and remembers the length that the new handle will lack.
+    pub(super) fn begin_extension(&mut self, now: i64, slot: u32) -> Option<(Cause, i64)> {
+        let extension = self.owed_extension(now, slot)?;
         let length_ms = self.entries.get(slot)?.invisible_ms();
         self.first_lengths.entry(slot).or_insert(length_ms);
-        Some(owed - now)
+        Some(extension)
     }
 
     /// Decides whether a due lease is extended, unless it is renewed or about to be released.
@@ -42,7 +52,7 @@ impl ReceiptTable {
         if !is_unrenewed || !matches!(action, DueAction::Keep | DueAction::Renew) {
             return action;
         }
-        let chosen = match self.owed_deadline(now, slot) {
+        let chosen = match self.owed_extension(now, slot) {
             Some(_) => DueAction::Renew,
             None => DueAction::Keep,
         };
@@ -84,6 +94,7 @@ impl ReceiptTable {
     /// Its lease has expired, or it came through another sidecar. It occupied a thread all the
     /// same, so the jobs that were delivered after it may start only now.
     pub fn record_untracked_end(&mut self, now: i64, holder: Holder<'_>, pop_time: i64) {
+        self.overdue.record_end(holder.client, holder.group, |job| job.pop_time <= pop_time);
         let Some(client) = self.names.find_client(holder.client) else { return };
         let Some(number) = self.names.find_owner(client, holder.group) else { return };
         let Some(owner) = self.names.owners.get(number) else { return };

@@ -9,7 +9,7 @@ use hashbrown::HashTable;
 use waybill_protocol::handle::TopicType;
 
 use super::{
-    completions::CompletionLog,
+    completions::{CompletionLog, DeliveryOrder},
     entry::{NONE, Target},
 };
 use crate::batching::Cause;
@@ -23,11 +23,20 @@ pub(super) struct Owner {
     pub(super) entries: u32,
     /// The times at which it finished messages.
     pub(super) ends: CompletionLog,
+    /// The latest delivery among those.
+    pub(super) finished: DeliveryOrder,
 }
 
 impl Owner {
     pub(super) fn new(client: u32, group: &str) -> Self {
-        Self { client, group: group.into(), head: NONE, entries: 0, ends: CompletionLog::default() }
+        Self {
+            client,
+            group: group.into(),
+            head: NONE,
+            entries: 0,
+            ends: CompletionLog::default(),
+            finished: DeliveryOrder::default(),
+        }
     }
 }
 

@@ -32,6 +32,7 @@ mod release;
 mod renew;
 mod schedule;
 mod shed_order;
+mod stuck;
 mod work;
 
 use std::{
@@ -56,6 +57,7 @@ use self::{
     overload::Overload,
     schedule::RenewalSchedule,
     shed_order::ShedOrder,
+    stuck::OverdueJobs,
 };
 use super::{
     policy::Policy,
@@ -120,6 +122,7 @@ pub struct ReceiptTable {
     adopted: HashMap<u32, i64>,
     /// The length at delivery of each lease that was extended for its time in a buffer, by slot.
     first_lengths: HashMap<u32, i64>,
+    overdue: OverdueJobs,
     /// Deliveries up to this time have been passed on for confirmation.
     confirmed_until: i64,
     /// Leases that exceeded the processing time limit and are not logged yet.
@@ -152,6 +155,7 @@ impl ReceiptTable {
             nack_causes: HashMap::new(),
             adopted: HashMap::new(),
             first_lengths: HashMap::new(),
+            overdue: OverdueJobs::default(),
             confirmed_until: i64::MIN,
             outlived: Vec::new(),
             isolated: IsolatedClients::new(),

@@ -176,6 +176,7 @@ impl ReceiptTable {
     /// Removes an entry, which makes its tickets and requests stale.
     pub(super) fn drop_entry(&mut self, slot: u32, why: DropReason) {
         self.unschedule(slot);
+        self.record_overdue(slot, why);
         let Some(entry) = self.entries.get(slot) else { return };
         let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let (prev, next) = (entry.prev, entry.next);

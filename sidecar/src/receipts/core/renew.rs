@@ -213,7 +213,8 @@ impl ReceiptTable {
         let awaited = self.entries.get(slot).is_some_and(|entry| entry.operations > 0);
         match result.and_then(|handle| self.check(slot, handle)) {
             Ok(handle) => {
-                self.store_handle(slot, &handle, sent_at.saturating_add(invisible_ms));
+                let asked = sent_at.saturating_add(invisible_ms);
+                self.store_handle(slot, &handle, self.granted(slot, cause, &handle, asked));
                 self.changed(now, slot, cause);
                 awaited.then_some(handle)
             }
@@ -505,7 +506,8 @@ impl ReceiptTable {
     /// when it must be ended.
     fn renewal(&mut self, now: i64, slot: u32) -> Option<(Cause, Invisibility)> {
         if self.entries.get(slot)?.mode != Mode::Renew {
-            return Some((Cause::Renewal, Invisibility::AtLeast(self.begin_extension(now, slot)?)));
+            let (cause, invisible_ms) = self.begin_extension(now, slot)?;
+            return Some((cause, Invisibility::AtLeast(invisible_ms)));
         }
         let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
         let left = work.ends().saturating_sub(now);
@@ -559,7 +561,9 @@ impl ReceiptTable {
 /// Returns the action for which a request with this cause was made.
 fn action_of(cause: Cause) -> DueAction {
     match cause {
-        Cause::Renewal | Cause::Extension { .. } | Cause::WorkLimit => DueAction::Renew,
+        Cause::Renewal | Cause::BufferTime { .. } | Cause::Extension { .. } | Cause::WorkLimit => {
+            DueAction::Renew
+        }
         Cause::Nack { .. } | Cause::Interrupted | Cause::HandlerDied | Cause::Rejected => {
             DueAction::Nack
         }

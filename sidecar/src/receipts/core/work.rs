@@ -24,8 +24,13 @@ impl ReceiptTable {
         } else {
             (entry.order, order_at(entry.next))
         };
-        if let Some(owner) = self.names.owners.get_mut(entry.owner) {
+        let number = entry.owner;
+        let is_renewed = entry.mode == Mode::Renew;
+        if let Some(owner) = self.names.owners.get_mut(number) {
             owner.ends.note(order, now, older, owner.entries);
+        }
+        if !is_renewed {
+            self.record_progress(number, order);
         }
     }
 

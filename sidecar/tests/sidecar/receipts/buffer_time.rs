@@ -18,7 +18,7 @@ fn run_until(world: &mut World, end: i64) -> usize {
         for batch in world.batches() {
             for item in &batch.items {
                 let Invisibility::AtLeast(ms) = item.invisibility else { panic!("{item:?}") };
-                assert_eq!(item.cause, Cause::Renewal);
+                assert_eq!(item.cause, Cause::BufferTime { may_be_stuck: false });
                 world.settle(&batch, item, ms, Ok(extended(&item.handle, ms)));
                 extensions += 1;
             }

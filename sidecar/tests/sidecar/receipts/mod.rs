@@ -11,3 +11,4 @@ mod overload;
 mod races;
 mod release;
 mod rules;
+mod stuck;

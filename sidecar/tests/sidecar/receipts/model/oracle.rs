@@ -51,7 +51,7 @@ impl Delivery {
     pub fn is_doubtful(&self, now: i64) -> bool {
         let ending = matches!(
             self.request_id,
-            Some(cause) if cause != Cause::Renewal
+            Some(cause) if !matches!(cause, Cause::Renewal | Cause::BufferTime { .. })
         );
         self.newest.is_none() || self.is_over(now) || self.answer_lost || ending
     }

@@ -100,7 +100,8 @@ impl World {
         }
         let steps = &self.core.policy().renew_steps_ms;
         match ending_of(item.cause).unwrap_or(item.cause) {
-            Cause::Renewal if delivery.mode == Mode::Keep => {
+            Cause::BufferTime { .. } => {
+                assert_eq!(delivery.mode, Mode::Keep);
                 assert!(now + asked(item) > delivery.deadline, "a kept lease is shortened");
             }
             Cause::Renewal => {
@@ -228,7 +229,7 @@ impl World {
                     delivery.deadline = sent_at + asked(item);
                     delivery.failures = 0;
                     match ending_of(item.cause).unwrap_or(item.cause) {
-                        Cause::Renewal => {
+                        Cause::Renewal | Cause::BufferTime { .. } => {
                             self.seen.renewals += 1;
                             self.seen.renewed_over_flip +=
                                 u64::from(delivery.popped_in_renewal && !self.renew);

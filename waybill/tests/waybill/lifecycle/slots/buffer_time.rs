@@ -4,9 +4,16 @@ use std::time::Duration;
 
 use waybill_protocol::group_settings::RENEW;
 use waybill_protocol::grpc::v2::{self, Code};
-use waybill_protocol::remoting::{BatchChangeInvisibleEntry, ChangedBy};
+use waybill_protocol::internal::FOR_BUFFER;
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::{
+    BatchChangeInvisibleEntry, ChangedBy, Command, PopMessageRequestHeader,
+    PopMessageResponseHeader,
+};
+use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
+use waybill_sidecar::config::Config;
 
-use super::{BrokerRig, Client, poll, resource, served, signed, until};
+use super::{BrokerRig, Client, PATIENCE, poll, remoting_config, resource, served, signed, until};
 
 /// The lease of 30 s is looked at after 15, which leaves a stalled machine as much again.
 const SHORT_LEASES: &str =
@@ -44,7 +51,7 @@ async fn last_job_is_extended(switch: &str, moves: bool) {
         let leases = rig.leases("g").await;
         leases.iter().any(|lease| {
             let is_longer = lease["invisibleTime"].as_i64() > Some(30_900);
-            lease["topic"] == "t" && lease["changes"] == 1 && is_longer
+            lease["topic"] == "t" && lease["changedBy"] != "renewal" && is_longer
         })
     })
     .await;
@@ -72,10 +79,10 @@ async fn an_administrators_extension_stays() {
     assert!(rig.leases("g").await[0]["invisibleTime"].as_i64() >= Some(HOUR_MS));
 }
 
-/// The sidecar adopts no lease, so it must take over the one that its predecessor has extended.
-async fn an_extended_lease_is_inherited() {
+/// The next sidecar takes over a lease that its predecessor has extended, and does not renew it.
+async fn an_extended_lease_is_inherited(switch: &str) {
     let rig = BrokerRig::with_slots("a", "auto").await;
-    let settings = format!("{SHORT_LEASES}enableProxyAutoRenew: false\n");
+    let settings = format!("{SHORT_LEASES}{switch}: false\n");
     let first = rig.sidecar("1", &settings).await;
     let second = rig.sidecar("2", &settings).await;
     rig.fill("t", 1).await;
@@ -83,7 +90,7 @@ async fn an_extended_lease_is_inherited() {
     let entry = BatchChangeInvisibleEntry {
         extra_info: at_first.receive(1).await.remove(0),
         invisible_time: 25_000,
-        changed_by: ChangedBy::Renewal.word().map(str::to_owned),
+        changed_by: Some(FOR_BUFFER.to_owned()),
         ..Default::default()
     };
     rig.ok(waybill_admin::leases::change("g", "t", vec![entry]).command()).await;
@@ -91,10 +98,38 @@ async fn an_extended_lease_is_inherited() {
     rig.fill("u", 1).await;
     served(poll(&at_second, "u", "a")).await;
     until("the next sidecar extends it", async || {
-        let leases = rig.leases("g").await;
-        leases.iter().any(|lease| lease["topic"] == "t" && lease["changes"] == 2)
+        rig.leases("g").await[0]["changes"].as_u64() >= Some(2)
     })
     .await;
+    assert_ne!(rig.leases("g").await[0]["changedBy"], "renewal");
+}
+
+/// A remoting consumer times its leases, and hangs in the first of two jobs.
+async fn a_remoting_consumers_buffer_outlasts_its_first_job() {
+    const LEASE_MS: i64 = 15_000;
+    let rig = BrokerRig::with_slots("a", "auto").await;
+    let sidecar = rig.sidecar("s", &remoting_config(false)).await;
+    let address = sidecar.remoting.expect("a remoting port").to_string();
+    let transport = RemoteTransport::new(remote_options(&Config::default()));
+    let mut pop = Command::request(request::POP_MESSAGE).with_header(&PopMessageRequestHeader {
+        consumer_group: "g".into(),
+        topic: "t".into(),
+        queue_id: -1,
+        max_msg_nums: 2,
+        invisible_time: LEASE_MS,
+        poll_time: 25_000,
+        ..Default::default()
+    });
+    pop.ext.set("bname", "a");
+    rig.fill("t", 2).await;
+    let answer = transport.call(&address, pop, PATIENCE).await.expect("an answer");
+    let header: PopMessageResponseHeader = answer.header().expect("messages");
+    assert!(header.invisible_time > LEASE_MS, "the client would not acknowledge a late job");
+    until("the second lease is extended", async || {
+        rig.leases("g").await[1]["invisibleTime"].as_i64() > Some(LEASE_MS + 10_000)
+    })
+    .await;
+    assert_eq!(rig.leases("g").await[0]["changes"], 0);
 }
 
 /// The cases share the wait.
@@ -105,6 +140,8 @@ async fn a_buffered_job_gets_its_whole_lease_also_from_another_sidecar() {
         last_job_is_extended("enableGrpcChannelReceiptHandleRenew", true),
         last_job_is_extended("enableProxyAutoRenew", false),
         an_administrators_extension_stays(),
-        an_extended_lease_is_inherited(),
+        an_extended_lease_is_inherited("enableGrpcChannelReceiptHandleRenew"),
+        an_extended_lease_is_inherited("enableProxyAutoRenew"),
+        a_remoting_consumers_buffer_outlasts_its_first_job(),
     );
 }
