@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use waybill_protocol::handle::TopicType;
 use waybill_protocol::internal::POP_BATCH_SIZE;
+use waybill_protocol::internal::loopback::ON_LOOPBACK;
 use waybill_protocol::internal::pools::FILLS_BUSY_WORKERS;
 use waybill_protocol::lite::IS_LITE_CONSUMER;
 use waybill_protocol::remoting::codes::{canonical, own, response};
@@ -75,6 +76,9 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
             deliveries,
             leases_max,
         );
+    }
+    if let (Some(client), Some(_)) = (&pop.client_id, command.ext.get(ON_LOOPBACK)) {
+        broker.core().state.record_loopback(client);
     }
     let mut response = found(&answer);
     if pop.client_leases.is_some() && pop.slot_epoch.is_none() {

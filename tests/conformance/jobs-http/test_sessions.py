@@ -8,7 +8,8 @@ import time
 
 import pytest
 from caller import Cluster, Queue
-from harness import LIMIT_S
+from harness import LIMIT_S, needs
+from harness.command import WAYBILL, run
 from harness.waiting import until
 
 RENEWED = "waybill_sidecar_receipts_renewed_total"
@@ -218,3 +219,15 @@ def test_a_worker_on_loopback_is_released_by_its_address_or_its_host(cluster, na
     (again,) = queue.receive(waitMs=0)
     assert workers[again["messageId"]] != "other@http"
     assert not queue.receive(waitMs=0)
+
+
+def test_the_address_of_a_worker_on_loopback_matches_on_another_host(cluster):
+    queue = Queue(cluster, "q")
+    queue.send()
+    queue.send()
+    assert queue.receive(waitMs=0) and queue.receive(waitMs=0, worker="other")
+    needs.isolation()
+    elsewhere = ["unshare", "--map-root-user", "--uts", "sh", "-c", 'hostname away && "$@"', "-"]
+    release = "lease release --group q --client 127.0.0.1@http".split()
+    brokers = ";".join(broker.address for broker in cluster.brokers)
+    assert run(*elsewhere, WAYBILL, *release, "--cluster", brokers).startswith("1 ")

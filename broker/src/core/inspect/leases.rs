@@ -63,15 +63,16 @@ impl Inspector {
             Some(name) => vec![self.state.topic(name)?],
             None => self.state.catalog.topics(),
         };
-        let holder = match &query.client {
-            Some(client) => {
-                match self.state.holders.numbers(&[client.as_str().into()]).into_iter().next() {
-                    Some(number) => Some(number),
-                    None => return Ok(Vec::new()),
-                }
+        let mut holders = Vec::new();
+        if let Some(client) = &query.client {
+            holders.extend(self.state.holders.numbers(&[client.as_str().into()]));
+            if !query.skips_released {
+                holders.extend(self.state.holders.on_loopback(client));
             }
-            None => None,
-        };
+            if holders.is_empty() {
+                return Ok(Vec::new());
+            }
+        }
         let missed = attempt_hash(query.repeated_attempt.as_deref());
         let mut views = Vec::new();
         for (group, topic) in
@@ -85,7 +86,7 @@ impl Inspector {
             let wanted = |(queue, offset, lease): &(u32, u64, &Lease)| {
                 !lease.is_deferred()
                     && (missed == 0 || missed != lease.attempt_id_hash)
-                    && holder.is_none_or(|holder| holder == lease.holder)
+                    && (holders.is_empty() || holders.contains(&lease.holder))
                     && query.wants(&group.group_name, &topic.topic_name, *queue, *offset)
             };
             let from = match &query.after {
@@ -99,7 +100,7 @@ impl Inspector {
                 None => (0, 0),
             };
             let rows: Box<dyn Iterator<Item = (u32, u64, &Lease)>> =
-                match (query.queue.zip(query.offset), holder) {
+                match (query.queue.zip(query.offset), holders.first().copied()) {
                     (Some((queue, offset)), _) => Box::new(
                         ledger.get(queue, offset).map(|it| (queue, offset, it)).into_iter(),
                     ),

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use waybill_protocol::internal::loopback;
 
 use super::State;
 use crate::rows::holder;
@@ -30,6 +31,8 @@ struct Holder {
     number: u32,
     /// The sweeps since its last use.
     idle_sweeps: u8,
+    /// Whether it also has the [name of a loopback address](loopback).
+    is_on_loopback: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +68,10 @@ impl Holders {
             match std::str::from_utf8(&value) {
                 Ok(name) if in_use.contains(&number) => {
                     let name: Arc<str> = name.into();
-                    table.by_name.insert(Arc::clone(&name), Holder { number, idle_sweeps: 0 });
+                    table.by_name.insert(
+                        Arc::clone(&name),
+                        Holder { number, idle_sweeps: 0, is_on_loopback: false },
+                    );
                     table.by_number.insert(number, name);
                 }
                 name => {
@@ -97,7 +103,9 @@ impl Holders {
         table.next += 1;
         let name: Arc<str> = name.into();
         batch.put(Keyspace::Holder, &holder::key(number), name.as_bytes());
-        table.by_name.insert(Arc::clone(&name), Holder { number, idle_sweeps: 0 });
+        table
+            .by_name
+            .insert(Arc::clone(&name), Holder { number, idle_sweeps: 0, is_on_loopback: false });
         table.by_number.insert(number, name);
         number
     }
@@ -115,6 +123,17 @@ impl Holders {
             .iter()
             .filter_map(|name| table.by_name.get(truncated(name)).map(|it| it.number))
             .collect()
+    }
+
+    /// Returns the numbers of the workers that `name` stands for, if it has a loopback address.
+    pub(crate) fn on_loopback(&self, name: &str) -> Vec<u32> {
+        let Some(wanted) = loopback::loopback_suffix(name) else { return Vec::new() };
+        let table = self.table.lock();
+        let workers = table.by_name.iter().filter(|(id, holder)| {
+            holder.is_on_loopback
+                && loopback::split_http(id).is_some_and(|(_, suffix)| suffix == wanted)
+        });
+        workers.map(|(_, holder)| holder.number).collect()
     }
 
     /// Takes the ids of the clients from before the start that had no lease.
@@ -144,7 +163,7 @@ impl Table {
     fn sweep(&mut self, now_ms: i64, in_use: &HashSet<u32>) -> Vec<u32> {
         self.swept = (now_ms, self.next);
         let mut forgotten = Vec::new();
-        self.by_name.retain(|_, Holder { number, idle_sweeps }| {
+        self.by_name.retain(|_, Holder { number, idle_sweeps, .. }| {
             *idle_sweeps = if in_use.contains(number) { 0 } else { *idle_sweeps + 1 };
             let stays = *idle_sweeps <= IDLE_SWEEPS_MAX;
             if !stays {
@@ -160,6 +179,13 @@ impl Table {
 }
 
 impl State {
+    /// Records that a holder is an unnamed HTTP worker on its sidecar's loopback.
+    pub(crate) fn record_loopback(&self, client: &str) {
+        if let Some(holder) = self.holders.table.lock().by_name.get_mut(truncated(client)) {
+            holder.is_on_loopback = true;
+        }
+    }
+
     /// Forgets the ids of clients that are gone, if a sweep is due. No lock may be held.
     pub fn forget_idle_holders(&self) {
         let now_ms = self.now();

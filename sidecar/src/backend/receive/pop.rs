@@ -1,12 +1,16 @@
 //! Pops messages from brokers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
 use waybill_protocol::internal::POP_BATCH_SIZE;
+use waybill_protocol::internal::loopback::{ON_LOOPBACK, split_http};
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
     SUBSCRIBED_TOPICS,
@@ -22,6 +26,8 @@ use crate::backend::types::{PopRequest, PopResult};
 use crate::limits;
 use crate::receipts::Holder;
 
+/// The name of the unnamed HTTP workers on loopback.
+static HOST: LazyLock<Option<String>> = LazyLock::new(waybill_ops::platform::host_name);
 /// Lets the broker choose among all its queues.
 pub(crate) const ALL_QUEUES: i32 = -1;
 /// A group without progress starts at the newest message, as in Apache's proxy.
@@ -186,6 +192,9 @@ impl MessageService {
         }
         if request.named {
             command.ext.set(NAMED_BY_CLIENT, "true");
+        }
+        if split_http(&request.client_id).is_some_and(|(name, _)| HOST.as_deref() == Some(name)) {
+            command.ext.set(ON_LOOPBACK, "true");
         }
         if let Some(topics) = &request.subscribed_topics {
             command.ext.set(SUBSCRIBED_TOPICS, &**topics);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use waybill_admin::{code_name as name, leases};
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::internal::loopback::loopback_suffix;
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{BatchChangeInvisibleEntry, ChangedBy};
 
 use super::ChangeArgs;
-use super::list::loopback_suffix;
 use crate::broker::Broker;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -75,7 +75,7 @@ pub(super) async fn run(
     changed.print(format, &["found", "changed", "ended", "failed"], |it| text(it, requested))?;
     let has_found = changed.found.iter().any(|(_, outcome)| outcome.found > 0);
     if !has_found && let Some(suffix) = args.filters.client.as_deref().and_then(loopback_suffix) {
-        let hint = format!("on another host, such a worker is HOST@{suffix}");
+        let hint = format!("such a worker may be listed as HOST@{suffix}");
         output::progress(format, &format!("{hint}; `waybill lease list` shows the names"));
     }
     let failed = changed.found.iter().flat_map(|(_, outcome)| outcome.failed.values());

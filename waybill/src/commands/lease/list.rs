@@ -1,8 +1,7 @@
 //! Fetches leases from a broker.
 
-use std::net::IpAddr;
-
 use waybill_admin::leases::{self, Selector};
+use waybill_protocol::internal::loopback::loopback_suffix;
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 
 use super::Filters;
@@ -24,6 +23,7 @@ impl Broker {
             offset: filters.offset,
         };
         let page = self.page(selector, after).await?;
+        // A broker knows the old name only of workers that have asked it for jobs since its start.
         let Some(suffix) = selector.client.and_then(loopback_suffix) else { return Ok(page) };
         let Some(host) = waybill_ops::platform::host_name() else { return Ok(page) };
         let client = format!("{host}@{suffix}");
@@ -42,17 +42,6 @@ impl Broker {
     }
 }
 
-/// Returns what follows the address in `127.0.0.1@http` or `127.0.0.1@http@ACCESS_KEY`.
-///
-/// Sidecars up to 0.3.0 give that id to an unnamed HTTP worker on loopback, and scripts have it.
-/// Later ones use their host's name, so the id stands for both.
-pub(super) fn loopback_suffix(client: &str) -> Option<&str> {
-    let (address, suffix) = client.split_once('@')?;
-    let is_loopback = address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-    let is_http = suffix == "http" || suffix.starts_with("http@");
-    if is_loopback && is_http { Some(suffix) } else { None }
-}
-
 /// Joins two pages that start at the same lease. The result ends where a truncated one does.
 fn merge(first: LeaseList, mut second: LeaseList) -> LeaseList {
     let position = |lease: &LeaseView| {
@@ -62,6 +51,7 @@ fn merge(first: LeaseList, mut second: LeaseList) -> LeaseList {
     let end = truncated.filter_map(|page| page.leases.last()).map(position).min();
     second.leases.extend(first.leases);
     second.leases.sort_by_cached_key(position);
+    second.leases.dedup_by_key(|lease| position(lease));
     if let Some(end) = end {
         second.leases.retain(|lease| position(lease) <= end);
         second.truncated = true;
@@ -82,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_merged_page_skips_no_lease_of_the_next_one() {
-        assert_eq!(merge(page(&[1, 4], false), page(&[2], false)), page(&[1, 2, 4], false));
+        assert_eq!(merge(page(&[1, 4], false), page(&[2, 4], false)), page(&[1, 2, 4], false));
         assert_eq!(merge(page(&[1, 3], true), page(&[2, 5], false)), page(&[1, 2, 3], true));
         assert_eq!(merge(page(&[1, 6], true), page(&[2, 5], true)), page(&[1, 2, 5], true));
     }
