@@ -133,7 +133,9 @@ pub(super) async fn list(broker: &Broker, command: &Command) -> HandlerResult {
 pub(super) async fn browse(broker: &Broker, command: &Command) -> HandlerResult {
     super::bounded_body(command)?;
     let (group, topic) = names(command)?;
-    let (query, core) = (command.json::<PageQuery>()?, broker.core());
+    let core = broker.core();
+    let mut query = command.json::<PageQuery>()?;
+    super::jobs::limit_to_reader(&mut query.filter, command);
     if query.filter.state.is_some() {
         return Ok(ok_json(&core.inspect.list_jobs((group, Some(topic)), &query, broker).await?));
     }

@@ -1,5 +1,6 @@
 //! Waybill's requests that cancel a single job, or change many.
 
+use waybill_ops::access::remoting::READER;
 use waybill_protocol::internal::jobs::{ACTION, JobAction, JobFilter};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
@@ -36,7 +37,9 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
 pub(super) async fn change_selected(broker: &Broker, command: &Command) -> HandlerResult {
     super::bounded_body(command)?;
     let (group, topic) = names(command)?;
-    let (filter, core) = (command.json::<JobFilter>()?, broker.core());
+    let core = broker.core();
+    let mut filter = command.json::<JobFilter>()?;
+    limit_to_reader(&mut filter, command);
     let action = match canonical(command.code) {
         own::CANCEL_JOBS => JobAction::Cancel,
         own::RETRY_JOBS => JobAction::Retry,
@@ -60,6 +63,13 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
         }
     };
     Ok(ok().with_json(&page))
+}
+
+/// Lets the reader that this broker's port has established replace the one in a filter.
+pub(super) fn limit_to_reader(filter: &mut JobFilter, command: &Command) {
+    if let Some(reader) = command.ext.get(READER) {
+        filter.reader = Some(reader.to_owned());
+    }
 }
 
 pub(super) fn names(command: &Command) -> Result<(&str, &str), BrokerError> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use waybill_ops::access::remoting::READER;
 use waybill_protocol::handle::TopicType;
 use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::ON_LOOPBACK;
@@ -43,6 +44,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         born_ms: born(broker, header.born_time),
         expression_type: header.exp_type,
         expression: header.exp,
+        reader: command.ext.get(READER).map(str::to_owned),
         client_id: header.client_id,
         attempt_id: header.attempt_id,
         subscribed_topics: command.ext.get(SUBSCRIBED_TOPICS).map(str::to_owned),
@@ -128,6 +130,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         born_ms: born(broker, header.born_time),
         expression_type: None,
         expression: None,
+        reader: None,
         client_id: command.ext.get("clientId").filter(|_| is_lite).map(str::to_owned),
         attempt_id: None,
         subscribed_topics: None,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use waybill_ops::access::remoting::TOOLS_GROUP;
+use waybill_ops::access::remoting::{READER, TOOLS_GROUP};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     Command, ConsumerData, JsonBody, PullMessageRequestHeader as PullHeader,
@@ -55,6 +55,8 @@ pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> Han
         |bit, value: i64| u64::try_from(value).ok().filter(|_| header.sys_flag & bit != 0);
     let wait_ms = flagged(PullHeader::SUSPEND, header.suspend_timeout_millis).unwrap_or(0);
     let bytes_max = header.max_msg_bytes.and_then(positive).unwrap_or(usize::MAX);
+    let filter = Filter::parse(subscription.kind.as_deref(), subscription.expression.as_deref())?
+        .for_reader(command.ext.get(READER), &header.topic);
     let pull = Pull {
         commit: flagged(PullHeader::COMMIT, header.commit_offset),
         group: header.consumer_group,
@@ -63,7 +65,7 @@ pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> Han
         offset,
         max: max.min(limits::PULL_MAX_MESSAGES),
         bytes_max: bytes_max.min(limits::POP_MAX_BYTES),
-        filter: Filter::parse(subscription.kind.as_deref(), subscription.expression.as_deref())?,
+        filter,
         mode: subscription.mode,
         wait: Duration::from_millis(wait_ms).min(limits::PULL_WAIT_MAX),
     };

@@ -31,6 +31,7 @@ async fn receive(broker: &TestBroker) {
         born_ms: START_MS,
         expression_type: None,
         expression: None,
+        reader: None,
         client_id: Some("a consumer".into()),
         attempt_id: None,
         subscribed_topics: None,

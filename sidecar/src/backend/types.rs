@@ -137,6 +137,8 @@ pub struct PopRequest {
     pub poll_ms: i64,
     /// The subscription's filter.
     pub filter: Filter,
+    /// The encoded permissions of a user from whom the filter must hide parts of results.
+    pub reader: Option<Arc<str>>,
     /// The group consumes in order.
     pub fifo: bool,
     /// The client reads lite topics of the topic.

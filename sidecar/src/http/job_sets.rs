@@ -128,7 +128,12 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
     let JobChange { id, key, tag, tenant, error, .. } = wanted.clone();
     let dry_run = wanted.dry_run.unwrap_or(false);
     let selection = JobSelection { id, key, tenant, tags: tag, dry_run, ..JobSelection::default() };
-    Ok(JobFilter { selection, state: wanted.state.as_deref().map(state).transpose()?, error })
+    Ok(JobFilter {
+        selection,
+        state: wanted.state.as_deref().map(state).transpose()?,
+        error,
+        reader: None,
+    })
 }
 
 fn state(word: &str) -> Result<JobState, Failure> {

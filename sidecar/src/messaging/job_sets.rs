@@ -27,6 +27,7 @@ impl Messaging {
     ) -> Result<Listed, Problem> {
         let _permit = self.admit_to_jobs(caller, of, Operation::ReadJobs)?;
         let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+        let filter = &self.filter_of(caller, of, filter);
         brokers.jobs().list(filter, max, cursor).await.map_err(|error| brokers.error(error).into())
     }
 
@@ -40,8 +41,15 @@ impl Messaging {
     ) -> Result<Changed, Problem> {
         let _permit = self.admit_to_jobs(caller, of, action.into())?;
         let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+        let filter = &self.filter_of(caller, of, filter);
         let changed = brokers.jobs().change(action, filter, cursor).await;
         changed.map_err(|error| brokers.error(error).into())
+    }
+
+    /// Returns a filter that tests only what the caller may see of results.
+    fn filter_of(&self, caller: &Caller, of: Subscription<'_>, filter: &JobFilter) -> JobFilter {
+        let reader = self.access.reader(&caller.identity, of.topic);
+        JobFilter { reader: reader.map(|reader| reader.encode()), ..filter.clone() }
     }
 
     fn admit_to_jobs(

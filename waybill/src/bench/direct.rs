@@ -210,6 +210,7 @@ impl DirectClient {
             invisible_ms,
             poll_ms,
             filter: Filter { kind: FilterKind::Tag, expression: "*".to_owned() },
+            reader: None,
             fifo,
             is_lite: false,
             attempt_id: None,

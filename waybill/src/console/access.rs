@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use http::uri::Authority;
 use http::{HeaderMap, Method, StatusCode};
+use waybill_ops::access::remoting::Reader;
 use waybill_ops::access::{
     AccessError, Action, BasicCredentials, CallSignature, Need, Operation, Origin, Resource,
     Throttle, User, Users,
@@ -136,6 +137,12 @@ impl Viewer {
 
     pub(super) fn reads_topic(&self, topic: &str) -> bool {
         self.may(Operation::ReadTopic, topic)
+    }
+
+    /// Returns what a broker needs to hide parts of a topic's results from this viewer's search.
+    pub(super) fn reader(&self, topic: &str) -> Option<Reader> {
+        self.login.as_ref()?;
+        self.user().map_or(Some(Reader::default()), |user| Reader::of(user, topic))
     }
 
     pub(super) fn sees_group(&self, group: &str) -> bool {

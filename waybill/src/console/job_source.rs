@@ -18,8 +18,9 @@ use super::widgets::ROWS;
 use crate::broker::body;
 
 /// Returns the filter for the search in the parameters `by` and `q`.
-pub(super) fn filter(visit: &Visit, state: JobState) -> Result<JobFilter, Problem> {
-    let mut filter = JobFilter { state: Some(state), ..JobFilter::default() };
+pub(super) fn filter(visit: &Visit, topic: &str, state: JobState) -> Result<JobFilter, Problem> {
+    let reader = visit.viewer.reader(topic).map(|reader| reader.encode());
+    let mut filter = JobFilter { state: Some(state), reader, ..JobFilter::default() };
     let condition = match visit.get("by") {
         "" | "id" => &mut filter.selection.id,
         "key" => &mut filter.selection.key,
@@ -69,7 +70,7 @@ impl<'a> JobSource<'a> {
 
     /// Returns the page that the request's search and cursor select.
     pub(super) async fn page(&self, state: JobState) -> Result<Listed, Problem> {
-        let filter = filter(self.visit, state)?;
+        let filter = filter(self.visit, self.topic, state)?;
         let cursor = Some(self.visit.get("after")).filter(|text| !text.is_empty());
         let mut page = match self.jobs().list(&filter, ROWS, cursor).await {
             Err(_) if self.has_older_broker() => Listed::default(),

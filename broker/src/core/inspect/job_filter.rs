@@ -1,7 +1,9 @@
 //! Decides whether a job is one of those that a list or a change selects.
 
 use bytes::Bytes;
+use waybill_ops::access::remoting::Reader;
 use waybill_protocol::group_settings::FAIRNESS_KEY;
+use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::job::{JobState, JobStatus};
 use waybill_protocol::message::{peek_properties, properties};
@@ -25,6 +27,7 @@ pub(in crate::core) struct Conditions<'a> {
     fairness_key: &'a str,
     tags: Filter,
     sql: Filter,
+    reader: Option<Reader>,
 }
 
 impl<'a> Conditions<'a> {
@@ -47,7 +50,8 @@ impl<'a> Conditions<'a> {
         }
         let tags = Filter::parse(Some("TAG"), selection.tags.as_deref())?;
         let sql = Filter::parse(Some("SQL92"), selection.sql.as_deref())?;
-        Ok(Self { filter, group, fairness_key, tags, sql })
+        let reader = filter.reader.as_deref().map(Reader::decode);
+        Ok(Self { filter, group, fairness_key, tags, sql, reader })
     }
 
     /// Checks the conditions on a job's own message.
@@ -56,7 +60,7 @@ impl<'a> Conditions<'a> {
         let value = |name: &str| properties::get(raw, name).unwrap_or_default();
         is_job_of(self.group, payload)
             && self.matches_names(value(properties::UNIQ_KEY), value(properties::KEYS))
-            && self.matches_properties(raw, properties::TAGS)
+            && self.matches_properties(payload, raw, properties::TAGS)
     }
 
     /// Checks the other conditions.
@@ -80,7 +84,11 @@ impl<'a> Conditions<'a> {
     ) -> bool {
         self.matches_state(job.state, job.error.as_deref())
             && self.matches_names(&job.message_id, &job.keys.join(" "))
-            && self.matches_properties(peek_properties(payload).unwrap_or_default(), tag_name)
+            && self.matches_properties(
+                payload,
+                peek_properties(payload).unwrap_or_default(),
+                tag_name,
+            )
     }
 
     fn matches_names(&self, own_id: &str, keys: &str) -> bool {
@@ -89,12 +97,19 @@ impl<'a> Conditions<'a> {
         id.as_deref().is_none_or(|id| id == own_id) && key.as_deref().is_none_or(has_key)
     }
 
-    fn matches_properties(&self, raw: &str, tag_name: &str) -> bool {
+    fn matches_properties(&self, payload: &Bytes, raw: &str, tag_name: &str) -> bool {
         let has_tag = match &self.tags {
             Filter::Tags(tags) => properties::get(raw, tag_name)
                 .is_some_and(|own| tags.iter().any(|(_, tag)| tag == own)),
             _ => true,
         };
+        let shown = match &self.reader {
+            Some(reader) => Envelope::of(payload)
+                .map(|message| reader.view(message.topic, raw))
+                .unwrap_or_default(),
+            None => raw.into(),
+        };
+        let raw = &*shown;
         let own = || properties::get(raw, self.fairness_key).unwrap_or_default();
         self.filter.selection.tenant.as_deref().is_none_or(|tenant| tenant == own())
             && has_tag

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
+use waybill_protocol::internal::inherited::{FIRST_TOPIC, is_private, may_have_results};
 use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::internal::turns::EndedLeases;
+use waybill_protocol::job::results;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{FairnessKeys, KeyLoad, Slots};
@@ -175,11 +177,14 @@ impl Receiver {
 
     /// Lists a group's busiest fairness keys on each topic, if it has fair shares.
     ///
+    /// It leaves out a key that results have inherited from a topic that `may_read` denies.
+    ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`].
     pub async fn fairness_keys(
         &self,
         group: &str,
+        may_read: impl Fn(&str) -> bool,
     ) -> Result<Option<(FairnessKeys, Vec<KeyExample>)>, BrokerError> {
         let group = self.state.group(group)?;
         let attributes = &group.config.attributes;
@@ -211,7 +216,15 @@ impl Receiver {
                 let Some(key) = source.property(queue, offset, property) else { continue };
                 load.key = key.chars().take(KEY_CHARS_MAX).collect();
                 load.topic.clone_from(&topic.config.topic_name);
-                examples.push(KeyExample { load, message: MessageRef { queue, offset } });
+                if may_have_results(&load.topic) && is_private(property) {
+                    for name in [results::JOB_TOPIC, FIRST_TOPIC] {
+                        let topic = source.property(queue, offset, name);
+                        load.sources.extend(topic.filter(|topic| !topic.is_empty()));
+                    }
+                }
+                if load.sources.iter().all(|topic| may_read(topic)) {
+                    examples.push(KeyExample { load, message: MessageRef { queue, offset } });
+                }
             }
         }
         examples.sort_by_key(|KeyExample { load, .. }| {

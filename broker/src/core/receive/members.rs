@@ -5,6 +5,7 @@ use tracing::{info, warn};
 use super::Receiver;
 use super::pop::request::Pop;
 use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::filter::Filter;
 use crate::core::state::lite::check_plain;
 use crate::core::state::members::MemberPoll;
 use crate::core::state::subscriptions::text;
@@ -30,6 +31,9 @@ impl Receiver {
             } else {
                 info!(group, "all members of the group subscribe to the same topics again");
             }
+        }
+        if let Filter::LimitedSql(_) = resolved.filter {
+            resolved.group_topic.filters.note_limited_reader();
         }
         let text = text(&resolved.filter, pop.expression.as_deref());
         let Some((differ, filters)) =

@@ -3,6 +3,7 @@
 //! The index stores a hash of each tag, so most non-matching messages are skipped without a read.
 //! Hashes can collide, so a matching hash is always confirmed against the tag itself.
 
+use waybill_ops::access::remoting::Reader;
 use waybill_protocol::filter::Condition;
 use waybill_protocol::message::{java_hash, properties};
 
@@ -20,6 +21,8 @@ pub(crate) enum Filter {
     Tags(Vec<(u32, String)>),
     /// Messages whose properties meet this condition.
     Sql(Condition),
+    /// The same, among the properties that a reader may see in the named topic.
+    LimitedSql(Box<(Condition, Reader, String)>),
 }
 
 impl Filter {
@@ -66,11 +69,21 @@ impl Filter {
         Ok(Self::Tags(tags))
     }
 
+    /// Hides from the filter what results in `topic` hide from an encoded [`Reader`].
+    pub(crate) fn for_reader(self, reader: Option<&str>, topic: &str) -> Self {
+        match (self, reader) {
+            (Self::Sql(condition), Some(reader)) => {
+                Self::LimitedSql(Box::new((condition, Reader::decode(reader), topic.to_owned())))
+            }
+            (filter, _) => filter,
+        }
+    }
+
     /// Matches by tag hash alone. Returns `None` if the message must be read to decide.
     pub(crate) fn by_hash(&self, hash: u32) -> Option<bool> {
         match self {
             Self::All => Some(true),
-            Self::Sql(_) => None,
+            Self::Sql(_) | Self::LimitedSql(_) => None,
             Self::Tags(tags) => {
                 if tags.iter().any(|(wanted, _)| *wanted == hash) {
                     None
@@ -86,6 +99,10 @@ impl Filter {
         match self {
             Self::All => true,
             Self::Sql(condition) => condition.matches(properties::iter(raw_properties)),
+            Self::LimitedSql(limited) => {
+                let (condition, reader, topic) = &**limited;
+                condition.matches(properties::iter(&reader.view(topic, raw_properties)))
+            }
             Self::Tags(tags) => properties::get(raw_properties, properties::TAGS)
                 .is_some_and(|tag| tags.iter().any(|(_, wanted)| wanted == tag)),
         }

@@ -32,6 +32,8 @@ struct FilterUsage {
 struct State {
     seen: Vec<FilterUsage>,
     differ: bool,
+    /// Whether a user has filtered from whom parts of the messages may be hidden.
+    has_limited_reader: bool,
     /// The time of an autoscaler's last question. Used only in the group-wide instance.
     scaled_ms: Option<i64>,
 }
@@ -89,6 +91,11 @@ impl Subscriptions {
         Some((differ, state.seen.iter().map(|seen| seen.filter.clone()).collect()))
     }
 
+    /// Records a filter whose text does not say what it matches.
+    pub(in crate::core) fn note_limited_reader(&self) {
+        self.0.lock().has_limited_reader = true;
+    }
+
     /// Records an autoscaler's question.
     pub(in crate::core) fn note_scaler(&self, now_ms: i64) {
         self.0.lock().scaled_ms = Some(now_ms);
@@ -111,7 +118,7 @@ impl Subscriptions {
         let state = self.0.lock();
         let [FilterUsage { filter, .. }] = state.seen.as_slice() else { return Filter::All };
         // It may be truncated, at the start of a character.
-        if filter.len() + 4 > TEXT_BYTES_MAX {
+        if filter.len() + 4 > TEXT_BYTES_MAX || state.has_limited_reader {
             return Filter::All;
         }
         let parsed = match filter.strip_prefix("SQL92: ") {
@@ -138,7 +145,9 @@ pub(in crate::core) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Co
             tags.dedup();
             tags.join("||").into()
         }
-        Filter::Sql(_) => format!("SQL92: {}", expression.unwrap_or_default().trim()).into(),
+        Filter::Sql(_) | Filter::LimitedSql(_) => {
+            format!("SQL92: {}", expression.unwrap_or_default().trim()).into()
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::LazyLock;
 
 use rustix::time::{ClockId, clock_gettime};
+use waybill_ops::access::Operation;
 use waybill_protocol::internal::job_queue::{JOB_QUEUES, is_queue_group};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::inspect::{
@@ -19,6 +20,7 @@ use crate::Broker;
 use crate::clients::registry::is_broadcasting;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::server::access::visibility;
 use crate::server::{HandlerResult, ok, ok_json};
 
 /// The busy groups whose members a summary lists, and the members after which it lists no more.
@@ -78,7 +80,8 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
         }
         GroupQuery::NAME => {
             let name = command.json::<GroupQuery>()?.group;
-            let (fairness, examples) = core.receive.fairness_keys(&name).await?.unzip();
+            let may_read = visibility(broker, command, Operation::ReadTopic);
+            let (fairness, examples) = core.receive.fairness_keys(&name, may_read).await?.unzip();
             let config = core.state.catalog().group(&name).map(|group| group.config.clone());
             let detail = GroupDetail { config, fairness, ..group(broker, &name)? };
             explain::group(broker, command, &name, &detail, examples.unwrap_or_default())

@@ -4,6 +4,8 @@
 //! so every port that knows its users withholds them from such a reader. They stay the job's in a
 //! retry or a dead letter of the result, and in the result of a pipeline's next step.
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 
 use super::Envelope;
@@ -91,18 +93,25 @@ fn is_denied(topic: &str, raw: &str, may_read: impl Fn(&str) -> bool) -> bool {
     sources.is_some_and(|sources| sources.are_denied(may_read))
 }
 
-/// Removes from a message what its reader may not see. `may_read` is asked about topics.
-pub fn withhold(message: &mut StoredMessage, may_read: impl Fn(&str) -> bool) {
-    if !is_denied(&message.topic, &message.properties, may_read) {
-        return;
+/// Returns the properties of a message that its reader may see. `may_read` is asked about topics.
+pub fn visible<'a>(topic: &str, raw: &'a str, may_read: impl Fn(&str) -> bool) -> Cow<'a, str> {
+    if !is_denied(topic, raw, may_read) {
+        return raw.into();
     }
-    let mut shown = String::with_capacity(message.properties.len());
-    for (name, value) in properties::iter(&message.properties) {
+    let mut shown = String::with_capacity(raw.len());
+    for (name, value) in properties::iter(raw) {
         if !is_private(name) {
             properties::add(&mut shown, name, value);
         }
     }
-    message.properties = shown;
+    shown.into()
+}
+
+/// Removes from a message what its reader may not see.
+pub fn withhold(message: &mut StoredMessage, may_read: impl Fn(&str) -> bool) {
+    if let Cow::Owned(shown) = visible(&message.topic, &message.properties, may_read) {
+        message.properties = shown;
+    }
 }
 
 /// Does the same for encoded messages that follow each other.

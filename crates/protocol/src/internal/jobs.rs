@@ -40,6 +40,9 @@ pub struct JobFilter {
     pub state: Option<JobState>,
     /// A part of its last error.
     pub error: Option<String>,
+    /// The encoded permissions of a user from whom the conditions must hide parts of results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reader: Option<String>,
 }
 
 /// A change to selected jobs.

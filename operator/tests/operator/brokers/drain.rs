@@ -88,6 +88,7 @@ impl DrainRig {
             born_ms: START_MS,
             expression_type: None,
             expression: None,
+            reader: None,
             client_id: None,
             attempt_id: None,
             subscribed_topics: None,

@@ -9,6 +9,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
+use waybill_ops::access::remoting::READER;
 use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::{ON_LOOPBACK, split_http};
 use waybill_protocol::remoting::{
@@ -195,6 +196,9 @@ impl MessageService {
         }
         if split_http(&request.client_id).is_some_and(|(name, _)| HOST.as_deref() == Some(name)) {
             command.ext.set(ON_LOOPBACK, "true");
+        }
+        if let Some(reader) = &request.reader {
+            command.ext.set(READER, &**reader);
         }
         if let Some(topics) = &request.subscribed_topics {
             command.ext.set(SUBSCRIBED_TOPICS, &**topics);

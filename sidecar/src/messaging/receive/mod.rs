@@ -34,7 +34,7 @@ pub use self::terms::LeaseSource;
 use self::terms::ReceiveTerms;
 pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Problem, Subscription, WaitPermit, lite, permissions, rules};
-use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
+use crate::backend::{BackendError, Filter, FilterKind, PopRequest, PopResult, PopStatus};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
 use crate::limits;
 use crate::slots::{Demand, Intake, hash, stated};
@@ -179,6 +179,10 @@ impl Messaging {
         let batch_max = if loses_order { 1 } else { batch_max };
         let singly =
             self.resets.is_limited_to_one(self.clock.steady_ms(), &caller.client_id, &group);
+        let reader = match receive.filter.kind {
+            FilterKind::Sql92 => self.access.reader(&caller.identity, &topic),
+            FilterKind::Tag => None,
+        };
         let pop = Arc::new(PopRequest {
             client_id: caller.client_id.clone(),
             subscribed_topics: profile.subscribed_with(&topic),
@@ -190,6 +194,7 @@ impl Messaging {
             named: receive.outlasts_silence,
             poll_ms,
             filter: receive.filter,
+            reader: reader.map(|reader| reader.encode().into()),
             fifo: group_rules.fifo,
             is_lite: profile.is_lite,
             // Repeating the attempt id would return the whole batch again.

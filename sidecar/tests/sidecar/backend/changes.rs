@@ -147,6 +147,7 @@ pub(crate) fn pop_from(broker: &str) -> PopRequest {
         invisible_ms: 60_000,
         poll_ms: 0,
         filter: Filter { kind: FilterKind::Tag, expression: "*".into() },
+        reader: None,
         fifo: false,
         is_lite: false,
         attempt_id: None,

@@ -31,6 +31,7 @@ pub(crate) fn pop_request() -> PopRequest {
         invisible_ms: 60_000,
         poll_ms: 5_000,
         filter: Filter { kind: FilterKind::Tag, expression: "A||B".into() },
+        reader: None,
         fifo: false,
         is_lite: false,
         attempt_id: None,

@@ -92,7 +92,8 @@ impl ListArgs {
         let (key, tenant) = (self.key.clone(), self.tenant.clone());
         let selection =
             JobSelection { key, tenant, tags: self.tag.clone(), ..JobSelection::default() };
-        let filter = JobFilter { selection, state: self.state, error: self.error.clone() };
+        let filter =
+            JobFilter { selection, state: self.state, error: self.error.clone(), reader: None };
         let mut page =
             Page { jobs: Vec::new(), next: self.cursor.clone(), unavailable: Vec::new() };
         loop {

@@ -92,7 +92,7 @@ async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<Cha
             dry_run: args.dry_run,
             ..JobSelection::default()
         };
-        let filter = JobFilter { selection, state: *state, error: error.clone() };
+        let filter = JobFilter { selection, state: *state, error: error.clone(), reader: None };
         total.add(&change_all(broker, (&args.group, topic), JobAction::Redrive, filter).await?);
     }
     Ok(total)

@@ -99,7 +99,8 @@ impl Selection {
             dry_run,
             from: None,
         };
-        let filter = JobFilter { selection, state: self.state, error: self.error.clone() };
+        let filter =
+            JobFilter { selection, state: self.state, error: self.error.clone(), reader: None };
         let total = change_all(broker, (&self.group, &self.topic), action, filter).await?;
         Ok(Tally::new(total.selected, dry_run))
     }

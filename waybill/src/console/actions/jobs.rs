@@ -94,7 +94,7 @@ async fn selections(
     state: JobState,
 ) -> Result<Vec<(Arc<Broker>, JobFilter)>, Problem> {
     if !visit.has("job") {
-        let filter = filter(visit, state)?;
+        let filter = filter(visit, topic, state)?;
         let brokers = count(visit, Some(group), Some(topic)).await?;
         return Ok(brokers.into_iter().map(|(broker, _)| (broker, filter.clone())).collect());
     }

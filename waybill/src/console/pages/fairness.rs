@@ -23,8 +23,7 @@ pub(super) fn keys(
     let Some(settings) = lists.first() else { return Markup::default() };
     let mut keys = BTreeMap::<&str, KeyLoad>::new();
     let loads = lists.iter().flat_map(|list| &list.keys);
-    // A key is part of a message, which only readers of its topic may see.
-    for load in loads.filter(|load| visit.viewer.reads_topic(&load.topic)) {
+    for load in loads.filter(|load| is_visible(visit, load)) {
         let sum = keys.entry(&load.key).or_default();
         sum.weight = load.weight;
         sum.leases += load.leases;
@@ -61,6 +60,11 @@ pub(super) fn keys(
     card("Fair shares", note, table(&headings, &[], rows, empty))
 }
 
+/// A key is part of a message, which only readers of its topic may see. A result has it from a job.
+fn is_visible(visit: &Visit, load: &KeyLoad) -> bool {
+    load.sources.iter().chain([&load.topic]).all(|topic| visit.viewer.reads_topic(topic))
+}
+
 /// Warns of the settings that consumers bypass by pulling.
 pub(super) fn bypassed(parts: &Answers<GroupDetail>) -> Markup {
     let keys: BTreeSet<_> = parts.iter().flat_map(|(_, detail)| &detail.bypassed).collect();
@@ -84,7 +88,7 @@ fn reasons<'a>(
     let mut reasons = BTreeMap::new();
     let lists = parts.iter().filter_map(|(_, detail)| detail.fairness.as_ref());
     for load in lists.flat_map(|list| &list.keys) {
-        if load.waiting + load.waiting_retry == 0 || !visit.viewer.reads_topic(&load.topic) {
+        if load.waiting + load.waiting_retry == 0 || !is_visible(visit, load) {
             continue;
         }
         let given = explanations.iter().flat_map(|part| &part.keys);

@@ -95,6 +95,7 @@ pub(crate) fn pop_of(client: &str, (group, topic): (&str, &str), invisible_ms: i
         invisible_ms,
         poll_ms: 3_000,
         filter: Filter { kind: FilterKind::Tag, expression: "*".into() },
+        reader: None,
         fifo: false,
         is_lite: false,
         attempt_id: None,

@@ -358,8 +358,16 @@ async fn the_next_slot_goes_to_the_tenant_that_has_least_on_all_brokers() {
         ack(&mut client, &noisy[0]).await;
         assert_eq!(tags(&served(waiting).await), ["noisy"]);
 
-        let keys =
-            cluster.0[0].broker.core().receive.fairness_keys("g").await.unwrap().unwrap().0.keys;
+        let keys = cluster.0[0]
+            .broker
+            .core()
+            .receive
+            .fairness_keys("g", |_topic| true)
+            .await
+            .unwrap()
+            .unwrap()
+            .0
+            .keys;
         assert_eq!((keys[0].key.as_str(), keys[0].waiting > 890), ("noisy", true));
     }
 }

@@ -1,6 +1,7 @@
 //! A result shows its job's properties only to those who may read the job's topic.
 
 use serde_json::{Value, json};
+use waybill_ops::access::remoting::READER;
 use waybill_protocol::job::{JobRecord, WITH_MESSAGE};
 use waybill_protocol::remoting::codes::{own, request, response};
 
@@ -138,5 +139,66 @@ async fn in_its_dead_letter_and_in_the_result_of_the_next_step() {
                 rig.call(&rig.ports[0], user, command(request::PULL_MESSAGE, &fields)).await;
             assert_shown(&String::from_utf8_lossy(&pulled.body), is_shown, topic);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_filter_sees_no_more_than_its_user() {
+    let rig = with_results(1).await;
+    let secret = format!("token='{SECRET}'");
+    for (user, is_shown) in READERS {
+        for (condition, is_found) in [(&*secret, is_shown), ("token IS NULL", !is_shown)] {
+            let rewind = format!("group reset --group g --topic {RESULTS} --to earliest --yes");
+            let ask = async |port: &str, code: i32| {
+                let fields = format!(
+                    "topic={RESULTS} sysFlag=4 expressionType=SQL92 expType=SQL92 initMode=0 \
+                     invisibleTime=600000 pollTime=0 bornTime=0"
+                );
+                let mut request = command(code, &fields);
+                request.ext.set("subscription", condition);
+                request.ext.set("exp", condition);
+                // A limited user cannot choose its own permissions.
+                request.ext.set(READER, r#"[{"topic": "*", "actions": ["SUB"]}]"#);
+                rig.call(port, user, request).await.code == response::SUCCESS
+            };
+            for port in &rig.ports {
+                for code in [request::POP_MESSAGE, request::PULL_MESSAGE] {
+                    assert_eq!(ask(port, code).await, is_found, "{user} {code}: {condition}");
+                    rig.run("root", &rewind).ok();
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_receive_at_the_sidecar_filters_as_its_user() {
+    for (user, is_shown) in READERS {
+        let rig = with_results(1).await;
+        let path = format!("topics/{RESULTS}/groups/g/receive");
+        let body = json!({ "sql": format!("token = '{SECRET}'"), "waitMs": 0 });
+        let answer = post(&rig, user, &path, &body);
+        assert_eq!(answer["messages"].as_array().map(Vec::len), Some(is_shown.into()), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_is_hidden_from_searches_and_from_the_list_of_keys() {
+    let rig = with_results(2).await;
+    rig.run("root", "group update g --fairness-key token").ok();
+    receive(&rig, "root", RESULTS);
+    for (user, is_shown) in READERS {
+        let list =
+            format!("GET /v1/topics/%25RESULT%25g/groups/g/jobs?state=waiting&tenant={SECRET}");
+        let list = call(&rig, &format!("{user}:s"), &list, &json!({}));
+        assert_eq!(list["jobs"].as_array().map(Vec::len), Some(is_shown.into()), "{list}");
+        let cancel = format!(
+            "message cancel --topic {RESULTS} --group g --tenant {SECRET} --state waiting --dry-run"
+        );
+        let done = rig.run(user, &cancel);
+        assert_eq!(done.out.starts_with("1 job"), is_shown, "{}{}", done.out, done.err);
+        let page = rig.browser(user).get("/group?group=g").0;
+        assert!(page.contains("Fair shares"), "{page}");
+        assert_eq!(page.contains(SECRET), is_shown, "the group's page");
     }
 }

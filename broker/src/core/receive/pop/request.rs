@@ -38,6 +38,8 @@ pub struct Pop {
     pub expression_type: Option<String>,
     /// Tags separated by `||`, or a condition. `None` or `*` matches every message.
     pub expression: Option<String>,
+    /// The encoded permissions of a user from whom the filter must hide parts of results.
+    pub reader: Option<String>,
     /// The id of the receiving client, if given.
     pub client_id: Option<String>,
     /// Identifies the request. A client that repeats it gets the same messages as the same attempt.
@@ -124,7 +126,8 @@ impl Receiver {
         if !pop.is_lite {
             check_plain(&group, &pop.topic)?;
         }
-        let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?;
+        let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?
+            .for_reader(pop.reader.as_deref(), &pop.topic);
         let group_topic = self.state.open_group_topic(&group, &topic)?;
         Ok(ResolvedPop { group, topic, queues, filter, group_topic })
     }

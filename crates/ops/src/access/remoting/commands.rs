@@ -35,7 +35,7 @@ pub(super) fn plan(request: &Command) -> Option<RequestPlan> {
             None => whole_group(SeeGroup, ReadJobs, group?),
         },
         INSPECT if request.ext.get(VIEW) == Some(GroupQuery::NAME) => {
-            whole_group(SeeGroup, ReadJobs, &body::<GroupQuery>(request)?.group)
+            whole_group(SeeGroup, ReadJobs, &body::<GroupQuery>(request)?.group).filtered()
         }
         INSPECT if request.ext.get(VIEW) == Some(ResetQuery::NAME) => {
             let query: ResetQuery = body(request)?;

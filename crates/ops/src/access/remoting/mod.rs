@@ -18,7 +18,7 @@ pub use self::effects::Effect;
 pub use self::requests::{
     BODY_BYTES_MAX, Destination, HALF_TOPIC, RequestError, RequestPlan, TOOLS_GROUP,
 };
-pub use self::results::ResultsIn;
+pub use self::results::{READER, Reader, ResultsIn};
 pub use self::signature::{BODY_TAG, Credentials, gains_from_body_tag};
 use super::rules::permit;
 use super::{Access, Action, CallerIdentity, Decision, Need, Origin, Permission, User, rights};
@@ -112,6 +112,12 @@ impl Access {
             |name: &str| signature::FIELDS.contains(&name) || (!is_trusted && is_claim(name));
         if request.ext.iter().any(|(name, _)| is_removed(name)) {
             request.ext = request.ext.iter().filter(|(name, _)| !is_removed(name)).collect();
+        }
+        if !is_unlimited
+            && let Some(reader) =
+                results::filtered_topic(request).and_then(|topic| self.reader(&caller, topic))
+        {
+            request.ext.set(READER, reader.encode());
         }
         if plan.claims_origin && !is_unlimited {
             request.ext.set(UNVERIFIED_ORIGIN, "true");

@@ -1,11 +1,74 @@
 //! Withholds a job's properties from the reader of its result, if that user is denied its topic.
 
+use std::borrow::Cow;
+
 use waybill_protocol::internal::inherited;
 use waybill_protocol::job::{JobRecord, WITH_MESSAGE};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 
-use crate::access::{Access, CallerIdentity, rights};
+use crate::access::rules::permit;
+use crate::access::{Access, CallerIdentity, Permission, User, rights};
+
+/// The field of a request whose filter may meet results. It carries a [`Reader`].
+pub const READER: &str = "waybillReader";
+
+/// The permissions of a limited user, for a broker that applies the user's filter to results.
+///
+/// Whether a result matches would reveal the properties that are withheld, so the filter does not
+/// see them either. The broker need not know the user. A forged value can only hide more, since a
+/// port replaces it for every limited user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reader(Vec<Permission>);
+
+impl Reader {
+    /// Returns `None` if nothing in the topic is hidden from the user.
+    #[must_use]
+    pub fn of(user: &User, topic: &str) -> Option<Self> {
+        if user.super_user || !inherited::may_have_results(topic) {
+            return None;
+        }
+        Some(Self(user.permissions.clone()))
+    }
+
+    /// Returns the form for a request.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        serde_json::to_string(&self.0).unwrap_or_default()
+    }
+
+    /// Reads that form. An unreadable one permits nothing.
+    #[must_use]
+    pub fn decode(text: &str) -> Self {
+        Self(serde_json::from_str(text).unwrap_or_default())
+    }
+
+    /// Returns whether the user may read the messages of a topic.
+    #[must_use]
+    pub fn may_read(&self, topic: &str) -> bool {
+        permit(&self.0, rights::reading(topic))
+    }
+
+    /// Returns the properties of a message of `topic` that the user may see.
+    #[must_use]
+    pub fn view<'a>(&self, topic: &str, raw_properties: &'a str) -> Cow<'a, str> {
+        inherited::visible(topic, raw_properties, |source| self.may_read(source))
+    }
+}
+
+/// Returns the topic of a request that may test the properties of messages.
+pub(super) fn filtered_topic(command: &Command) -> Option<&str> {
+    match canonical(command.code) {
+        request::POP_MESSAGE
+        | request::PULL_MESSAGE
+        | request::LITE_PULL_MESSAGE
+        | own::BROWSE_JOBS
+        | own::CHANGE_JOBS
+        | own::CANCEL_JOBS
+        | own::RETRY_JOBS => command.ext.get("topic"),
+        _ => None,
+    }
+}
 
 /// The place in a response at which results may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +98,19 @@ impl ResultsIn {
 }
 
 impl Access {
+    /// Returns what a broker needs to filter a topic for a caller; `None` if nothing is hidden.
+    #[must_use]
+    pub fn reader(&self, caller: &CallerIdentity, topic: &str) -> Option<Reader> {
+        let key = caller.access_key()?;
+        if !self.authorizes() || !inherited::may_have_results(topic) {
+            return None;
+        }
+        // A user who was removed a moment ago has no permission left.
+        self.users_for(key)?
+            .get(key)
+            .map_or(Some(Reader::default()), |user| Reader::of(user, topic))
+    }
+
     /// Returns whether a caller may read the messages of a topic. A lack counts as no refusal.
     #[must_use]
     pub fn allows_reading(&self, caller: &CallerIdentity, topic: &str) -> bool {

@@ -325,6 +325,8 @@ bodies! {
     KeyLoad {
         /// The topic of the messages.
         topic: String,
+        /// If they are results, the topics from which they have inherited the key.
+        sources: Vec<String>,
         /// The value of the property; empty for messages without it.
         key: String,
         /// Its weight.
