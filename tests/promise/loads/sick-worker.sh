@@ -2,9 +2,11 @@
 serve_load
 waybill topic create jobs --queues 1
 waybill group create workers --retry-delays 10m
-command waybill work --topic jobs --group workers -- sh -c 'touch busy; sleep 3; echo >>ended' &
-waybill message send --topic jobs --body first
+job='touch busy; sleep "$(cat)"; echo >>ended'
+command waybill work --topic jobs --group workers -- sh -c "$job" &
+# The first job is longer, so that the failing worker surely finds the queue at a standstill.
+waybill message send --topic jobs --body 12
 eventually 'test -e busy'
+for _ in $(seq 29); do echo 3; done | waybill message send --topic jobs --lines
 command waybill work --topic jobs --group workers -- false &
-seq 29 | waybill message send --topic jobs --lines
-timed 'has_lines ended 9'
+timed 'has_lines ended 6'
