@@ -69,6 +69,8 @@ pub const SESSION_KEEPALIVE: Duration = Duration::from_secs(30);
 pub const SESSION_SYNC_PERIOD: Duration = Duration::from_millis(750);
 /// The time for which a session is followed after its last use, which covers its release.
 pub const SESSION_FOLLOWED_FOR: Duration = Duration::from_secs(10);
+/// The most queues that one call of a worker names.
+pub const SESSION_QUEUES: usize = 1_024;
 /// Inactivity after which a client that works without a telemetry stream is lost. Clients send
 /// heartbeats every ten seconds.
 pub const STREAMLESS_GRACE_MS: i64 = 15_000;

@@ -11,7 +11,7 @@ import pytest
 import waybill
 from harness import LIMIT_S
 from harness.waiting import until
-from support import children_of, echo_on, reaches
+from support import Cluster, children_of, echo_on, reaches
 
 
 def test_queues_share_a_concurrency_a_name_a_keeper_and_a_clean_stop(site):
@@ -21,7 +21,7 @@ def test_queues_share_a_concurrency_a_name_a_keeper_and_a_clean_stop(site):
     site.noted("begin mail")
     later = [fleet.video.send("video"), fleet.mail.send("mail")]
     names = {run.status().worker for run in first}
-    assert len({name.rpartition(".")[0] for name in names}) == len(children_of(worker.pid)) == 1
+    assert len({name.partition("+")[0] for name in names}) == len(children_of(worker.pid)) == 1
     worker.terminate()
     assert any("finishing" in line for line in worker.stderr)
     for gate in ("video", "mail"):
@@ -50,9 +50,24 @@ def test_a_busy_worker_leaves_the_job_of_its_other_queue_to_others(site):
     echo.send(0).result(LIMIT_S)
     reaches(blocker.send(), "running")
     run = echo.send(1)
-    until("another worker gets the job", other.drain)
+    assert "startedAt" not in site.job(run.id) and other.drain() == 1
     assert run.result(0) == 1 and run.status().attempts == 1
     gate.set()
+    worker.join(LIMIT_S)
+    assert not worker.is_alive()
+
+
+def test_the_queues_of_two_servers_share_the_slots_through_an_outage_of_one(stack, tmp_path):
+    near, far = Cluster(stack, tmp_path / "near"), Cluster(stack, tmp_path / "far")
+    queues = [near.queue(), far.queue()]
+    echoes = [echo_on(queue) for queue in queues]
+    worker = threading.Thread(target=waybill.work, args=queues, kwargs={"max_jobs": 3})
+    worker.daemon = True
+    worker.start()
+    assert [echo.send(7).result(LIMIT_S) for echo in echoes] == [7, 7]
+    far.sidecar.kill()
+    assert echoes[0].send(8).result(LIMIT_S) == 8
+    far.sidecar.start()  # The response to an ack may have been lost.
     worker.join(LIMIT_S)
     assert not worker.is_alive()
 
@@ -106,7 +121,7 @@ def test_a_running_job_is_no_idle_time(site):
 def test_a_job_that_ignores_its_stop_is_interrupted(site, how, concurrency):
     site.variables["STOP_GRACE_S"] = "0.1"
     run = fleet.hung.send(how)
-    worker = site.command(f"fleet:videos --concurrency {concurrency}")
+    worker = site.command(f"fleet:videos --concurrency {concurrency} --stop-timeout 100ms")
     site.note_of("hung")
     run.cancel()
     site.noted(f"cleaned {how}")
@@ -128,6 +143,33 @@ def test_a_job_that_cleans_up_is_not_interrupted(site, monkeypatch, caplog):
     tidy.send()
     site.work(queue)
     until("the job has cleaned up", lambda: steps)
+
+
+def test_a_slow_job_that_ignores_its_timeout_still_succeeds(site, monkeypatch, caplog):
+    monkeypatch.setattr("waybill._worker.STOP_GRACE_S", 0.05)
+    queue = site.queue(job_timeout=4, retries=0)
+
+    @queue.job
+    def slow(job):
+        until("the worker warns", lambda: "ignores its stop" in caplog.text, every_s=0.01)
+        for _ in range(20):
+            threading.Event().wait(0.01)
+        return "late"
+
+    site.work(queue)
+    run = slow.send()
+    assert until("the late success", lambda: site.job(run.id).get("result")) == '"late"'
+
+
+def test_a_job_that_gets_stuck_twice_fails_and_its_slots_are_shown(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    site.variables |= {"STOP_GRACE_S": "0.1", "WAYBILL_HEARTBEAT_TIMEOUT_MS": "9000"}
+    site.admin("queue create timed --job-timeout 3s --retries 50 --retry-delay 1s")
+    run = site.queue("timed").job(name="hang")(lambda job, how: None).send("native")
+    worker = site.command("fleet:timed --concurrency 8 --stop-timeout 100ms")
+    failed = reaches(run, "failed")
+    assert "poison job" in failed.error and failed.attempts < 6 and worker.poll() is None
+    until("the slots show", lambda: "of 8 slots stuck" in site.admin("queue describe timed"))
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ Runs the jobs of the queue that a module exports as NAME, or of all queues that 
                                  or the number of processes, or 1
   --processes N                  Run the jobs in N child processes, one in each at a time
   --drain-timeout TIME           Stop the jobs that still run this long after SIGTERM
+  --stop-timeout TIME            Give up a job that runs on this long after its timeout or cancel
   --max-jobs N                   Exit after N jobs
   --max-idle TIME                Exit after this time without a job
   --max-jobs-per-process N       Replace a child after N jobs
@@ -24,6 +25,7 @@ const OPTIONS = {
   concurrency: TEXT,
   processes: TEXT,
   "drain-timeout": TEXT,
+  "stop-timeout": TEXT,
   "max-jobs": TEXT,
   "max-idle": TEXT,
   "max-jobs-per-process": TEXT,
@@ -81,6 +83,7 @@ export function readCommand(args: string[]): Command | undefined {
     concurrency: read("concurrency", COUNT),
     processes: read("processes", COUNT),
     drainTimeoutMs: read("drain-timeout", TIME),
+    stopTimeoutMs: read("stop-timeout", TIME),
     maxJobs: read("max-jobs", COUNT),
     maxIdleMs: read("max-idle", TIME),
     maxJobsPerProcess: read("max-jobs-per-process", COUNT),

@@ -94,6 +94,10 @@ export class Delivery extends Job {
     return this.#controller.signal;
   }
 
+  get wasStopped(): boolean {
+    return this.#stopped !== undefined;
+  }
+
   stop(reason: Stopped["reason"]): void {
     this.#controller.abort((this.#stopped ??= new Stopped(reason)));
   }

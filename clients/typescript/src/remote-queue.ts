@@ -88,7 +88,10 @@ export class RemoteQueue {
     return deliveryAttempt > (this.#settings.retries ?? Infinity);
   }
 
-  async receive(request: { waitMs: number }, signal?: AbortSignal): Promise<wire.Received[]> {
+  async receive(
+    request: { waitMs: number; session?: string },
+    signal?: AbortSignal,
+  ): Promise<wire.Received[]> {
     type Response = { messages: wire.Received[] };
     await this.create(signal);
     try {
@@ -96,7 +99,7 @@ export class RemoteQueue {
       return (await this.connection.request<Response>(`${this.path}/receive`, request, options))
         .messages;
     } catch (error) {
-      throw this.#recreateAfter(error as Error);
+      throw this.recreateAfter(error as Error);
     }
   }
 
@@ -182,10 +185,11 @@ export class RemoteQueue {
     ) {
       for (const message of messages) message.once = true;
     }
-    return this.#recreateAfter(error);
+    return this.recreateAfter(error);
   }
 
-  #recreateAfter(error: Error): Error {
+  /** Lets the next try create a queue that was deleted. */
+  recreateAfter(error: Error): Error {
     if (!isQueueMissing(error)) return error;
     this.#description = undefined;
     return new Unavailable(error.message, { cause: error });

@@ -36,6 +36,7 @@ export type Properties = Record<string, string | undefined>;
 
 export interface Received {
   messageId: string;
+  topic: string;
   receiptHandle: string;
   deliveryAttempt: number;
   properties: Properties;

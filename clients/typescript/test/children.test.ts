@@ -47,6 +47,24 @@ describe("child processes", { concurrency: 4 }, () => {
     assert.match(worker.log, /ignores its stop \(cancelled\), so its process is killed/);
   });
 
+  it("leave no program of a job that obeys its cancel", async (t) => {
+    const scene = await Scene.open(t, server);
+    const code = `
+      import { spawn } from "node:child_process";
+      queue.job("hang", (_, job) => new Promise((_, reject) => {
+        job.progress(0, String(spawn("sleep", ["200"]).pid));
+        job.signal.onabort = () => reject(job.signal.reason);
+      }));
+      queue.job("next", () => 1);
+      await queue.work({ processes: 1 });`;
+    const worker = scene.start(scene.application(code), ["app.mjs"]);
+    const { run, haveEnded } = await startHanging(scene);
+    await run.cancel();
+    await until(haveEnded);
+    await reaches(await scene.queue.job("next").send(), "succeeded");
+    await worker.stop();
+  });
+
   it("end a job at its timeout, and keep a child whose job obeys", async (t) => {
     const scene = await Scene.open(t, server, { jobTimeoutMs: 3000, retries: 0 });
     const code = `

@@ -14,10 +14,13 @@ describe("a job that hangs", { concurrency: true }, () => {
     const hang = scene.queue.job("hang", () => new Promise(() => undefined));
     const others = scene.otherQueue("sound");
     const sound = others.job("sound", () => "done");
-    const ended = work([scene.queue, others], { concurrency: 2, signal: t.signal }).catch(String);
+    const options = { concurrency: 2, stopTimeoutMs: 0, signal: t.signal };
+    const ended = work([scene.queue, others], options).catch(String);
     const first = await hang.send();
     await until(() => scene.warnings.join().includes("1 of 2 slots stuck"));
     assert.equal(await (await sound.send()).result(), "done");
+    await until(() => scene.requests("/nack").some(({ body }) => body.includes('"stuck":true')));
+    await until(() => scene.requests("/sessions").some(({ body }) => body.includes('"stuck":1')));
     await hang.send();
     assert.match((await ended) ?? "", new RegExp(`only stuck jobs \\(${first.id}, `));
   });
@@ -34,6 +37,15 @@ describe("a job that hangs", { concurrency: true }, () => {
     assert.doesNotMatch(scene.warnings.join(), /stuck/);
   });
 
+  it("lets a slow job succeed within a further job timeout", async (t) => {
+    const scene = await Scene.open(t, server, { jobTimeoutMs: 1000, retries: 0 });
+    const slow = scene.queue.job("slow", () => until(() => /ignores/.test(scene.warnings.join())));
+    scene.work();
+    const run = await slow.send();
+    await until(async () => (await run.status()).state === "succeeded");
+    assert.doesNotMatch(scene.warnings.join(), /stuck/);
+  });
+
   it("ends the process whose event loop it blocks, and spares its neighbour", async (t) => {
     const scene = await Scene.open(t, server, { jobTimeoutMs: 2000, retries: 0 });
     // The first call fixes the settings.
@@ -43,12 +55,13 @@ describe("a job that hangs", { concurrency: true }, () => {
       const others = new Queue("${others.name}");
       others.job("wait", () => new Promise(() => console.log("begun")));
       queue.job("spin", () => { for (;;) ${BLOCK}; });
-      await Promise.all([queue.work(), others.work()]);`);
+      await Promise.all([queue.work({ stopTimeoutMs: 0 }), others.work()]);`);
     const neighbour = await others.job("wait", (_, job) => job.attempt).send();
     await worker.prints("begun");
     const run = await scene.queue.job("spin").send();
     assert.deepEqual(await worker.closed, [1, null]);
     assert.match(worker.log, new RegExp(`job ${run.id} is stuck: it blocks the event loop`));
+    assert.match(scene.requests("/nack")[0]?.body ?? "", /"stuck":true/);
     await until(() => others.drain());
     assert.equal(await neighbour.result(), 1);
   });
@@ -62,7 +75,7 @@ describe("a job that hangs", { concurrency: true }, () => {
       import { readFileSync } from "node:fs";
       execSync("mkfifo pipe");
       queue.job("read", () => readFileSync("pipe"));
-      await queue.work();`);
+      await queue.work({ stopTimeoutMs: 0 });`);
     const worker = scene.start(folder, ["app.mjs"]);
     assert.deepEqual(await worker.closed, [null, "SIGKILL"]);
     assert.match(worker.log, /is stuck/);
@@ -82,7 +95,7 @@ describe("a job that hangs", { concurrency: true }, () => {
         await begun;
         return ${BLOCK.replace("200_000", "18_000")};
       });
-      await Promise.all([queue.work({ concurrency: 2 }), others.work()]);`);
+      await Promise.all([queue.work({ concurrency: 2, stopTimeoutMs: 0 }), others.work()]);`);
     await failureOf(victim);
     await reaches(long, "succeeded");
   });
@@ -129,11 +142,6 @@ describe("a worker of several queues", { concurrency: 4 }, () => {
       const send = (index: number, count: number) =>
         Promise.all(range(count).map(() => functions[index]?.send() ?? assert.fail()));
       const runs = [...(await send(0, 100)), ...(await send(2, 2))];
-      // The empty queues must leave all slots to the full one, also when every session is open.
-      scene.loses = async ({ path }) => {
-        if (path.endsWith("/receive")) await until(() => scene.warnings.length === 4);
-        return false;
-      };
       scene.work({ concurrency }, queues);
       await Promise.all(runs.map((run) => run.result()));
       assert(order.lastIndexOf(2) < 70, order.join());
@@ -141,6 +149,17 @@ describe("a worker of several queues", { concurrency: 4 }, () => {
       assert.deepEqual([peak, order.length, scene.requests("/nack").length], [concurrency, 104, 0]);
     });
   }
+
+  it("shares its slots between two namespaces", async (t) => {
+    const scene = await Scene.open(t, server);
+    const client = new Client({ endpoint: scene.endpoint, logger: scene.logger, namespace: "far" });
+    const queues = [scene.queue, scene.otherQueue(1), new Queue(scene.name, { client })];
+    const functions = queues.map((queue, index) => queue.job("index", () => index));
+    scene.work({}, queues);
+    const runs = await Promise.all(functions.map((each) => each.send()));
+    assert.deepEqual(await Promise.all(runs.map((run) => run.result())), [0, 1, 2]);
+    assert.equal(scene.requests("/nack").length, 0);
+  });
 
   it("has one name, one thread and one clean stop", async (t) => {
     const scene = await Scene.open(t, server);

@@ -1,5 +1,6 @@
 //! An admitted call, and the names that it carries.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::sync::{Arc, LazyLock};
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use serde_json::{Map, Value};
-use waybill_protocol::internal::sessions::is_session;
+use waybill_protocol::internal::sessions::{QUEUE_MARK, is_session};
 use waybill_protocol::names::{in_namespace, validate_namespace};
 
 use super::errors::Failure;
@@ -68,9 +69,11 @@ impl Call<'_> {
     /// Returns the holder `HOST@RANDOM@session@ACCESS_KEY`.
     pub(super) fn session(&self, name: &str) -> Result<Caller, Failure> {
         let id = format!("{name}@session");
+        // A receipt handle has the name with its queue.
+        let (name, queue) = name.split_once(QUEUE_MARK).unwrap_or((name, "any"));
         let is_valid =
             name.split_once('@').is_some_and(|(host, random)| is_name(host) && is_name(random));
-        if !(is_valid && name.len() <= WORKER_BYTES_MAX && is_session(&id)) {
+        if !(is_valid && is_name(queue) && name.len() <= WORKER_BYTES_MAX && is_session(&id)) {
             return Err(Failure::invalid(format!(
                 "session must be HOST@RANDOM, new for each process and group, in up to \
                  {WORKER_BYTES_MAX} letters, digits or any of - _ . :"
@@ -97,7 +100,15 @@ impl Call<'_> {
     }
 
     fn resolve(&self, segment: &str, kind: ResourceKind) -> Result<String, Failure> {
-        let name = decode(segment)?;
+        self.in_namespace(decode(segment)?, kind)
+    }
+
+    /// Returns a name as the brokers have it.
+    pub(super) fn in_namespace(
+        &self,
+        name: Cow<'_, str>,
+        kind: ResourceKind,
+    ) -> Result<String, Failure> {
         // A blank name stays blank, so that validation rejects it.
         let Some(namespace) = self.head.headers.get(NAMESPACE).filter(|_| !name.is_empty()) else {
             return Ok(name.into_owned());

@@ -23,6 +23,7 @@ mod read;
 mod receive;
 mod routes;
 mod send;
+mod session_queues;
 mod sessions;
 mod sse;
 mod waits;
@@ -113,6 +114,13 @@ impl Adapter {
                 drop(head);
                 wait.await
             }
+            Operation::ReceiveFromQueues => {
+                let wait = session_queues::begin_receive(call)?;
+                drop(owned);
+                drop(head);
+                wait.await
+            }
+            Operation::CloseQueues => Box::pin(session_queues::close(call)).await,
             Operation::Read => Box::pin(memory::read(call, || read::read(call))).await,
             Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,

@@ -6,10 +6,10 @@ use serde_json::{Map, Value, json};
 
 use super::routes::{Operation, ROUTES, Route, ValueType};
 use super::wire::{
-    Ack, ChangeAnswer, CountsAnswer, Entries, ErrorAnswer, Extend, Job, JobChange, JobIds, JobList,
-    JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack, OpenSession, OpenedQueue,
-    Queue, QueueSettings, ReadAnswer, Recall, RecallAnswer, Receive, ReceiveAnswer, SendAnswer,
-    SendAnswers,
+    Ack, ChangeAnswer, CloseQueues, CountsAnswer, Entries, ErrorAnswer, Extend, Job, JobChange,
+    JobIds, JobList, JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack, OpenSession,
+    OpenedQueue, Queue, QueueSettings, ReadAnswer, Recall, RecallAnswer, Receive, ReceiveAnswer,
+    ReceiveFromQueues, SendAnswer, SendAnswers,
 };
 
 const FAILURES: [(&str, &str); 13] = [
@@ -86,6 +86,8 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::OpenQueue => pair::<QueueSettings, OpenedQueue>(schemas),
         Operation::DescribeQueue => (None, content::<Queue>(schemas)),
         Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),
+        Operation::ReceiveFromQueues => pair::<ReceiveFromQueues, ReceiveAnswer>(schemas),
+        Operation::CloseQueues => pair::<CloseQueues, Map<String, Value>>(schemas),
         Operation::Read => (None, content::<ReadAnswer>(schemas)),
         Operation::Ack => lease_bodies::<Ack>(route, schemas),
         Operation::Nack => lease_bodies::<Nack>(route, schemas),
@@ -143,7 +145,7 @@ fn parameters(route: &Route) -> Vec<Value> {
         let required = matches!(*name, "state" | "after");
         all.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
     }
-    if ["{topic}", "{group}", "{queue}"].iter().any(|name| route.path.contains(name)) {
+    if ["{topic}", "{group}", "{queue}", "/sessions"].iter().any(|name| route.path.contains(name)) {
         let name = json!({ "type": "string", "pattern": "^[a-zA-Z0-9_-]*$" });
         all.push(json!({ "name": "x-mq-namespace", "in": "header", "schema": name }));
     }

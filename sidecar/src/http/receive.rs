@@ -9,6 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream};
 use http_body_util::{Full, StreamBody};
+use hyper::Response;
 use hyper::body::Frame;
 use tonic::body::Body;
 use waybill_protocol::job::{self, DeliveryToken};
@@ -52,12 +53,12 @@ pub(super) fn begin(call: &Call<'_>) -> Result<BoxFuture<'static, Reply>, Failur
     Ok(displaceable(call, may_wait, wait))
 }
 
-struct Names {
-    group: String,
-    topic: String,
+pub(super) struct Names {
+    pub(super) group: String,
+    pub(super) topic: String,
     /// Without its namespace.
-    shown_topic: String,
-    worker: Option<String>,
+    pub(super) shown_topic: String,
+    pub(super) worker: Option<String>,
 }
 
 async fn answer(
@@ -111,24 +112,34 @@ async fn answer(
         }
         Err(problem) => return Err(problem.into()),
     };
+    // With a name in the handle, every sidecar takes an extension as that worker's sign of life.
+    let default_name = caller.client_id.split('@').next().filter(|name| !name.is_empty());
+    names.worker = names.worker.or_else(|| default_name.map(str::to_owned));
+    Ok(respond(&core, names, lease, delivery))
+}
+
+/// Returns the response with the messages. Only the leases of a session are the sidecar's.
+pub(super) fn respond(
+    core: &Messaging,
+    names: Names,
+    lease: LeaseSource,
+    delivery: Delivery,
+) -> Response<Body> {
     let invisible_ms = match lease {
         LeaseSource::Client(ms) => ms,
         LeaseSource::Sidecar { .. } => {
             delivery.unwritten().first().map_or(0, |it| it.handle.invisible_time)
         }
     };
-    // With a name in the handle, every sidecar takes an extension as that worker's sign of life.
-    let default_name = caller.client_id.split('@').next().filter(|name| !name.is_empty());
-    names.worker = names.worker.or_else(|| default_name.map(str::to_owned));
     let writer = AnswerWriter {
         delivery: Some(delivery),
         encoded: 0,
         names,
-        is_session,
+        is_session: matches!(lease, LeaseSource::Sidecar { .. }),
         invisible_until: core.clock.now_ms().saturating_add(invisible_ms),
         body_max: core.body_max(),
     };
-    Ok(json_response(writer.into_body()))
+    json_response(writer.into_body())
 }
 
 /// Yields the parts of a [`ReceiveAnswer`], and confirms the delivery with the last.

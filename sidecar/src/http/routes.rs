@@ -27,6 +27,8 @@ pub(super) enum Operation {
     Cancel,
     OpenSession,
     CloseSession,
+    ReceiveFromQueues,
+    CloseQueues,
     OpenQueue,
     DescribeQueue,
     Document,
@@ -253,6 +255,24 @@ pub(super) const ROUTES: &[Route] = &[
         operation: Operation::CloseSession,
         path: "/v1/groups/{group}/sessions/{session}",
         summary: "End a session, and give its jobs back",
+    },
+    Route {
+        name: "openQueuesSession",
+        operation: Operation::OpenSession,
+        path: "/v1/sessions",
+        summary: "Open the session of a worker with several job queues",
+    },
+    Route {
+        name: "receiveFromQueues",
+        operation: Operation::ReceiveFromQueues,
+        path: "/v1/sessions/{session}/receive",
+        summary: "Wait for the jobs of any of its queues, and lease them",
+    },
+    Route {
+        name: "closeQueuesSession",
+        operation: Operation::CloseQueues,
+        path: "/v1/sessions/{session}/close",
+        summary: "End such a session, and give its jobs back",
     },
     Route {
         name: "openQueue",

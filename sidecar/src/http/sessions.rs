@@ -3,22 +3,37 @@
 use std::future::ready;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
+use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::internal::sessions::StoppedJob;
+use waybill_protocol::job::DeliveryToken;
 
 use super::body::parse;
-use super::call::Call;
+use super::call::{Call, SESSION_MARK};
 use super::errors::{self, Failure, Reply};
+use super::receive::handle_text;
 use super::routes::decode;
+use super::session_queues::{resolve, session_name};
 use super::sse::{self, encode};
 use super::wire::OpenSession;
-use crate::messaging::{SessionEvent, SessionStream};
+use crate::messaging::{SessionEvent, SessionQueue, SessionStream, delivery_name};
 
 const FOR_MS_DEFAULT: u64 = 30_000;
 const FOR_MS: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
 
+/// The events of one group on their way into a stream.
+struct GroupEvents {
+    events: SessionStream,
+    group: String,
+    namespace: String,
+    /// The session as a receipt handle names it, if the worker asks for handles.
+    holder: Option<String>,
+}
+
 pub(super) async fn open(call: &Call<'_>) -> Reply {
-    let OpenSession { session, concurrency, for_ms } = parse(&call.body)?;
+    let OpenSession { session, queues, concurrency, stuck, handles, for_ms } = parse(&call.body)?;
     let for_ms = for_ms.unwrap_or(FOR_MS_DEFAULT);
     if !FOR_MS.contains(&for_ms) {
         return Err(Failure::invalid(format!(
@@ -30,13 +45,45 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     if concurrency == Some(0) {
         return Err(Failure::invalid("concurrency must be 1 or more"));
     }
-    let (caller, group) = (call.session(&session)?, call.group()?);
-    let events =
-        call.core.open_session(caller, &group, concurrency, Duration::from_millis(for_ms)).await?;
-    let namespace = group.strip_suffix(&*decode(call.target.group)?).unwrap_or_default().to_owned();
+    // Each group, with its name and the name of its session as the worker knows them.
+    let mut groups = Vec::new();
+    let names_group = call.target.route.path.contains("{group}");
+    match queues {
+        Some(_) if names_group => {
+            return Err(Failure::invalid("a session with queues is opened at /v1/sessions"));
+        }
+        None if names_group => {
+            let group = SessionQueue { caller: call.session(&session)?, name: call.group()? };
+            groups.push((group, decode(call.target.group)?.into_owned(), session));
+        }
+        queues => {
+            let queues = queues.unwrap_or_default();
+            for (group, shown) in resolve(call, &session, &queues)?.into_iter().zip(queues) {
+                let name = session_name(&session, &shown);
+                groups.push((group, shown, name));
+            }
+        }
+    }
+    let length = Duration::from_millis(for_ms);
+    let mut openings = Vec::with_capacity(groups.len());
+    for (SessionQueue { caller, name }, shown, session) in groups {
+        openings.push(async move {
+            let opening =
+                call.core.open_session(caller, &name, concurrency, stuck.unwrap_or(0), length);
+            let events = opening.await?;
+            let namespace = name.strip_suffix(&shown).unwrap_or_default().to_owned();
+            let holder =
+                if handles == Some(true) { Some(format!("{SESSION_MARK}{session}")) } else { None };
+            let group = GroupEvents { events, group: name, namespace, holder };
+            // The end of one group's events, as when a permission is withdrawn, ends the whole stream.
+            let parts = stream::unfold(group, next_part).map(Some).chain(stream::once(ready(None)));
+            Ok::<_, Failure>(parts.boxed())
+        });
+    }
+    let opened = try_join_all(openings).await?;
+    let parts = stream::select_all(opened).scan((), |_, part| ready(part));
     let first = stream::once(ready(encode("ready", &json!({ "forMs": for_ms }))));
-    let parts = first.chain(stream::unfold((events, namespace), next_part));
-    Ok(sse::response(parts))
+    Ok(sse::response(first.chain(parts)))
 }
 
 pub(super) async fn close(call: &Call<'_>) -> Reply {
@@ -44,20 +91,41 @@ pub(super) async fn close(call: &Call<'_>) -> Reply {
     Ok(errors::json(&json!({})))
 }
 
-async fn next_part(
-    (mut events, namespace): (SessionStream, String),
-) -> Option<(String, (SessionStream, String))> {
-    let texts = events.next().await?.into_iter().map(|event| match event {
-        SessionEvent::Stop(delivery, job) => {
-            let topic = job.topic.strip_prefix(&namespace).unwrap_or(&job.topic);
-            let (id, reason) = (&job.message_id, job.reason);
-            let data =
-                json!({"delivery": delivery, "topic": topic, "messageId": id, "reason": reason});
-            encode("stop", &data)
-        }
+async fn next_part(mut group: GroupEvents) -> Option<(String, GroupEvents)> {
+    let texts = group.events.next().await?.into_iter().map(|event| match event {
+        SessionEvent::Stop(broker, job) => group.encode_stop(broker, &job),
         SessionEvent::Drain => encode("drain", &json!({})),
         SessionEvent::Ending(left) => encode("ending", &json!({ "inMs": left.as_millis() })),
     });
     let text = Some(texts.collect::<String>()).filter(|text| !text.is_empty());
-    Some((text.unwrap_or_else(|| sse::COMMENT.to_owned()), (events, namespace)))
+    Some((text.unwrap_or_else(|| sse::COMMENT.to_owned()), group))
+}
+
+impl GroupEvents {
+    fn encode_stop(&self, broker: String, job: &StoppedJob) -> String {
+        let mut data = json!({
+            "delivery": delivery_name(&broker, &job.topic, job.delivery),
+            "topic": job.topic.strip_prefix(&self.namespace).unwrap_or(&job.topic),
+            "messageId": job.message_id,
+            "reason": job.reason,
+        });
+        if let (Some(holder), Some(fields)) = (&self.holder, data.as_object_mut()) {
+            let (queue, offset, pop_time) = job.delivery;
+            let handle = ReceiptHandle {
+                start_offset: offset.cast_signed(),
+                pop_time,
+                invisible_time: 0,
+                revive_queue_id: 0,
+                topic_type: TopicType::Normal,
+                broker_name: broker,
+                queue_id: queue.cast_signed(),
+                offset: offset.cast_signed(),
+                commit_log_offset: None,
+            };
+            let token =
+                DeliveryToken { group: self.group.clone(), topic: job.topic.clone(), handle };
+            fields.insert("receiptHandle".to_owned(), handle_text(&token, Some(holder)).into());
+        }
+        encode("stop", &data)
+    }
 }

@@ -58,6 +58,7 @@ def test_schemathesis(cluster: Cluster) -> None:
         f"--url=http://{sidecar.address}", "--checks=all", f"--exclude-checks={UNCHECKED}",
         # A stream is answered only after its whole length.
         "--exclude-operation-id=openSession", "--exclude-operation-id=followJob",
+        "--exclude-operation-id=openQueuesSession",
         "--phases=coverage,fuzzing", f"--max-examples={EXAMPLES}", "--seed=1",
         cwd=folder, env={"no_proxy": "*", "PYTHONPATH": tools}, timeout=1500,
     )

@@ -29,6 +29,7 @@ pub(crate) use members::{Member, Members, job_name};
 pub(crate) use snapshot::Snapshot;
 pub(crate) use waiting::{
     count_text, failing_text, lacks_group, missing_text, nearest_text, reason_text, remedy_text,
+    slot_share,
 };
 pub(crate) use waybill_admin::views::view as request;
 

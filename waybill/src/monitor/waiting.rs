@@ -1,9 +1,11 @@
 //! The wording of the reasons for which jobs wait. Pure.
 
 use waybill_ops::text::printable;
-use waybill_protocol::blocked::{Blocked, ReasonCount};
+use waybill_protocol::blocked::{Backlog, Blocked, ReasonCount};
+use waybill_protocol::internal::members::SlotShare;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::MessageDescription;
+use waybill_store::KeyHash;
 
 use super::figures::exact;
 use crate::timestamp;
@@ -60,6 +62,12 @@ pub(crate) fn failing_text(client: &str, jobs: u32) -> String {
         printable(client),
         exact(jobs.into())
     )
+}
+
+/// Returns a worker's slots that are stuck, or that run the jobs of its other queues.
+pub(crate) fn slot_share(backlog: &Backlog, client: &str) -> SlotShare {
+    let interest = backlog.interests.get(&KeyHash::of(client).0);
+    interest.and_then(|interest| interest.share).unwrap_or_default()
 }
 
 /// Suggests another topic, after a sentence.

@@ -43,6 +43,7 @@ impl MemberLoads {
             let load = MemberLoad { is_connected: true, slots: member.slots, leases };
             let mut interest = MemberInterest::default();
             interest.topics.clone_from(&member.topics);
+            interest.share = member.share;
             interest.is_receiving =
                 matches!(member.state, MemberState::Receiving | MemberState::Full);
             match member.source {

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-FREE, RUNNING, TOLD = range(3)
+FREE, RUNNING, TOLD, STUCK = range(4)
 NO_NEWS, NEWS = range(2)
 CELL_BYTES = 4096
 # A cell begins with the key of its delivery, and then has a report's checksum and length.
@@ -76,6 +76,15 @@ class Board:
 
     def mark(self, index: int, state: int) -> None:
         self._memory[index] = state
+
+    def mark_stuck(self, cell: "Cell") -> None:
+        """From now on the cell has the key of its session, whose stuck slots the keeper counts."""
+        KEY.pack_into(self._memory, self._start(cell.index), key_of(cell.session, ""))
+        self._memory[cell.index] = STUCK
+
+    def count_stuck(self, session: str) -> int:
+        keys = (KEY.unpack_from(self._memory, self._start(at))[0] for at in self._find(STUCK, 0))
+        return sum(key == key_of(session, "") for key in keys)
 
     def keys(self, state: int) -> set[int]:
         """Returns the keys of the deliveries in a state."""

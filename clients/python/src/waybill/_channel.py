@@ -18,7 +18,6 @@ from msgspec.json import decode, encode
 
 from ._batching import Batcher, Results, Statuses, Watcher, batch_size
 from ._errors import Error, Rejected, Unavailable, is_queue_missing, read_error, server_too_old
-from ._message import Message, read_messages
 from ._threads import has_green_threads, on_shared_loop
 from ._transport import Transport
 from ._wire import (
@@ -27,7 +26,6 @@ from ._wire import (
     check_queue_name,
     has_ended,
     log,
-    millis,
     obstacle,
     read_status,
 )
@@ -39,6 +37,8 @@ Operation = Literal["send", "status"] | Report
 # The least `apiLevel` of a server that has all the calls and fields in this library.
 API_LEVEL = 1
 POLL_S = 20
+# The server's, for a queue that has none.
+JOB_TIMEOUT_MS = 3 * 3_600_000
 # The time for a response after the caller's own timeout, so that 0 still finds an ended job.
 LAST_LOOK_S = 5
 EXPLAIN_EVERY_S = 300
@@ -134,20 +134,8 @@ class Channel(ABC):
                 unwrap(result)
             del entries[:size]
 
-    async def receive(self, session: str, count: int, wait_s: float) -> list[Message]:
-        # With the same `attemptId`, a repeat gets the jobs of a response that was lost.
-        fields = {"session": session, "max": count, "attemptId": os.urandom(16).hex()}
-        body = encode(fields | {"waitMs": millis(wait_s)})
-
-        async def call() -> Fields:
-            await self.declare()
-            try:
-                path = f"{self.path}/receive"
-                return await self.transport.call("POST", path, body, wait_s + self.timeout)
-            except Rejected as error:
-                raise self._note_missing(error) from None
-
-        return read_messages(await self.repeat(call))
+    def job_timeout_s(self) -> float:
+        return float((self._settings or {}).get("jobTimeoutMs") or JOB_TIMEOUT_MS) / 1000
 
     async def report(
         self, kind: Report, handle: str, delivery: str, fields: Fields

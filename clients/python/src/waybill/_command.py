@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import sys
+from typing import Any
 
 from . import _lifeline, _reload, _work
 from ._errors import Error
@@ -25,20 +26,9 @@ def main(words: list[str]) -> int:
     given = parser.parse_intermixed_args(words)
     modules = tuple(target.partition(":")[0] for target in given.targets)
     try:
-        options = _work.Options(
-            concurrency=given.concurrency,
-            processes=given.processes,
-            drain_timeout=given.drain_timeout,
-            max_jobs=given.max_jobs,
-            max_idle=given.max_idle,
-            max_jobs_per_process=given.max_jobs_per_process,
-            max_memory_per_process=given.max_memory_per_process,
-            modules=modules,
-        )
+        options = read_options(vars(given), modules)
     except ValueError as error:
-        parser.error(
-            re.sub(r"\bmax_\w+", lambda name: f"--{name[0].replace('_', '-')}", str(error))
-        )
+        parser.error(str(error))
     if given.reload:
         return _reload.supervise([word for word in words if word != "--reload"], modules)
     if given.lifeline is not None:
@@ -69,8 +59,18 @@ def create_parser() -> argparse.ArgumentParser:
         metavar="N",
         help="jobs at once, over all queues; by default WAYBILL_CONCURRENCY, --processes or 1",
     )
-    add("--processes", type=int, metavar="N", help="run jobs in N children, one in each at a time")
     add("--drain-timeout", type=duration, metavar="D", help="the time for jobs after a signal")
+    add_options(parser)
+    add("--reload", action="store_true", help="for development: restart when a source changes")
+    add("--lifeline", type=int, help=argparse.SUPPRESS)
+    return parser
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Adds the options that Django's command has too."""
+    add = parser.add_argument
+    add("--processes", type=int, metavar="N", help="run jobs in N children, one in each at a time")
+    add("--stop-timeout", type=duration, metavar="D", help="the time for a job after its stop")
     add("--max-jobs", type=int, metavar="N", help="end after N jobs")
     add("--max-idle", type=duration, metavar="D", help="end after this long without a job")
     add("--max-jobs-per-process", type=int, metavar="N", help="replace a child after N jobs")
@@ -80,9 +80,28 @@ def create_parser() -> argparse.ArgumentParser:
         metavar="SIZE",
         help="replace a child that has more than this after a job",
     )
-    add("--reload", action="store_true", help="for development: restart when a source changes")
-    add("--lifeline", type=int, help=argparse.SUPPRESS)
-    return parser
+
+
+def read_options(
+    given: dict[str, Any], modules: tuple[str, ...], shares_concurrency: bool = True
+) -> _work.Options:
+    """Raises `ValueError`, which names the options as they are typed."""
+    try:
+        return _work.Options(
+            concurrency=given["concurrency"],
+            processes=given["processes"],
+            drain_timeout=given["drain_timeout"],
+            stop_timeout=given["stop_timeout"],
+            max_jobs=given["max_jobs"],
+            max_idle=given["max_idle"],
+            max_jobs_per_process=given["max_jobs_per_process"],
+            max_memory_per_process=given["max_memory_per_process"],
+            modules=modules,
+            shares_concurrency=shares_concurrency,
+        )
+    except ValueError as error:
+        text = re.sub(r"\bmax_\w+", lambda name: f"--{name[0].replace('_', '-')}", str(error))
+        raise ValueError(text) from None
 
 
 def duration(text: str) -> float:

@@ -46,7 +46,7 @@ class Drainer(Worker):
         await self._open(channel.timeout)
         has_news, wait_s = True, 0
         while not (self._is_draining or self._order.error):
-            messages = await channel.receive(self._feed.session.name, 1, wait_s)
+            messages = await self._feed.session.receive(1, wait_s)
             wait_s = 0
             if messages:
                 attempt = self._admit(self._feed, messages[0])

@@ -5,7 +5,6 @@ It prints each event as a line of JSON, and ends with its parent.
 
 import asyncio
 import contextlib
-import math
 import os
 import select
 import signal
@@ -21,7 +20,9 @@ from ._board import RUNNING, Board, ProgressReport, key_of
 from ._channel import AsyncChannel, Channel, QueueSpec
 from ._errors import Error, Rejected, is_queue_missing
 from ._keeper_wire import Event, KeeperOrder, SessionOrder
+from ._outcomes import STUCK
 from ._transport import Transport
+from ._wire import Fields
 
 RETRY_S = 0.5
 LOOK_EVERY_S, PROGRESS_INTERVAL_S = 0.05, 0.25
@@ -52,18 +53,23 @@ class Keeping:
         self._tasks: set[asyncio.Task[None]] = set()
         # By cell: the newest report that is not sent yet, or None during the pause after one.
         self._progress: dict[int, ProgressReport | None] = {}
-        # By the key of a stopped delivery: the time from which it counts as stuck.
-        self._stuck_at: dict[int, float] = {}
+        # By the key of a stopped delivery: the time from which it counts as stuck, and its stop.
+        self._stops: dict[int, tuple[float, Event]] = {}
 
     async def run(self) -> None:
         endpoints = {session.endpoint for session in self._order.sessions}
         transports = {endpoint: Transport(endpoint, is_blocking=False) for endpoint in endpoints}
         for session in self._order.sessions:
             transport = transports[session.endpoint]
-            self._channels[session.name] = AsyncChannel(QueueSpec(session.queue), transport, alone)
+            # A report names no queue, so the channel of any will do.
+            queue = QueueSpec(next(iter(session.grace_s)))
+            self._channels[session.name] = AsyncChannel(queue, transport, alone)
             self._spawn(self._open_streams(session))
         while True:
             is_busy = self._board is not None and self._look(self._board)
+            if self._board and self._stops and self._is_worker_blocked(self._board):
+                await self._report_stuck()
+                self._end_worker()
             await asyncio.sleep(LOOK_EVERY_S if is_busy else PROGRESS_INTERVAL_S)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -80,8 +86,14 @@ class Keeping:
             await asyncio.sleep(RETRY_S)
 
     async def _read_stream(self, session: SessionOrder) -> None:
-        name, path = session.name, f"groups/{session.queue}/sessions"
-        fields = {"session": name, "concurrency": session.concurrency, "forMs": session.stream_ms}
+        name, queues = session.name, list(session.grace_s)
+        fields: Fields = {"session": name, "concurrency": session.concurrency, "handles": True}
+        fields["forMs"] = session.stream_ms
+        fields["stuck"] = self._board.count_stuck(name) if self._board else 0
+        if len(queues) == 1:
+            path = f"groups/{queues[0]}/sessions"
+        else:
+            path, fields["queues"] = "sessions", queues
         events = self._channels[name].transport.events("POST", path, msgspec.json.encode(fields))
         try:
             async for kind, data in events:
@@ -98,11 +110,9 @@ class Keeping:
                 emit(Event(name, "broken", message=str(error)))
 
     def _note_stop(self, session: SessionOrder, stop: Event) -> None:
-        if (patience_s := self._order.blocked_s) is not None:
-            if stop.reason != "timeout":
-                patience_s += session.job_timeout_s
-            key = key_of(session.name, stop.delivery)
-            self._stuck_at.setdefault(key, time.monotonic() + patience_s)
+        if (blocked_s := self._order.blocked_s) is not None:
+            stuck_at = time.monotonic() + session.grace_s.get(stop.topic, 0) + blocked_s
+            self._stops.setdefault(key_of(session.name, stop.delivery), (stuck_at, stop))
 
     def _look(self, board: Board) -> bool:
         """Acts on the board. Returns whether a job has reported lately."""
@@ -110,8 +120,6 @@ class Keeping:
             if index not in self._progress:
                 self._spawn(self._send_progress(index))
             self._progress[index] = report
-        if self._stuck_at and self._is_worker_blocked(board):
-            self._end_worker()
         return bool(self._progress)
 
     async def _send_progress(self, index: int) -> None:
@@ -128,9 +136,9 @@ class Keeping:
     def _is_worker_blocked(self, board: Board) -> bool:
         """Returns whether the worker has missed a stop for long, and has no sound job left."""
         untold = board.keys(RUNNING)
-        self._stuck_at = {key: at for key, at in self._stuck_at.items() if key in untold}
+        self._stops = {key: stop for key, stop in self._stops.items() if key in untold}
         now = time.monotonic()
-        is_overdue = all(self._stuck_at.get(key, math.inf) < now for key in untold)
+        is_overdue = all(key in self._stops and self._stops[key][0] < now for key in untold)
         # A worker that has seen all stops runs, and deals with its jobs itself.
         return bool(untold) and is_overdue and self._has_stayed(board)
 
@@ -139,6 +147,14 @@ class Keeping:
         before = board.keys(RUNNING)
         time.sleep(1)
         return before == board.keys(RUNNING)
+
+    async def _report_stuck(self) -> None:
+        """Among several jobs, the one that blocks is unknown, and the others are not to blame."""
+        if len(self._stops) == 1:
+            ((_, stop),) = self._stops.values()
+            channel = self._channels[stop.session]
+            with contextlib.suppress(Error):
+                await channel.report("nack", stop.receipt_handle, stop.delivery, STUCK)
 
     def _end_worker(self) -> None:
         with contextlib.suppress(OSError):

@@ -7,11 +7,11 @@ from ._transport import Endpoint
 
 class SessionOrder(msgspec.Struct):
     name: str
-    queue: str
+    # For each of its queues, the time that a stopped job has to end.
+    grace_s: dict[str, float]
     endpoint: Endpoint
     concurrency: int
     stream_ms: int
-    job_timeout_s: float
 
 
 class KeeperOrder(msgspec.Struct):
@@ -19,7 +19,7 @@ class KeeperOrder(msgspec.Struct):
     sessions: list[SessionOrder]
     board: int | None
     board_size: int
-    # How long the worker may miss the stops of all its jobs. With None, the keeper never ends it.
+    # How long after their grace the worker may miss all stops. With None, the keeper never ends it.
     blocked_s: float | None
 
 
@@ -29,6 +29,8 @@ class Event(msgspec.Struct, rename="camel", omit_defaults=True):
     session: str
     kind: str
     delivery: str = ""
+    topic: str = ""
+    receipt_handle: str = ""
     reason: str = ""
     in_ms: int = 0
     message: str = ""

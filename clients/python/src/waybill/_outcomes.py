@@ -11,6 +11,7 @@ from ._wire import Duration, Fields, millis, present, printable
 # The server keeps less, also from both ends.
 ERROR_END_CHARS = 2000
 OWN_FILES = os.path.dirname(__file__) + os.sep
+STUCK: Fields = {"stuck": True, "error": "the function ignores its stop, and cannot be interrupted"}
 
 
 class Fail(Exception):

@@ -18,6 +18,7 @@ import msgspec
 from . import _worker
 from ._attempt import Attempt, Outcome
 from ._call import Definition
+from ._channel import Channel
 from ._child_wire import Begin, Done, Link, QueueOutline, Ready, Setup, Stop
 from ._client import Client
 from ._delivery import Delivery
@@ -217,8 +218,14 @@ class ProcessWorker(Worker):
 
     def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
         reason = attempt.job._stopping
-        log.warning("%s ignores its stop (%s), so its process is killed", attempt, reason)
-        attempt.interrupt()
+        rest_s = self._grace_after_warning_s(feed)
+        when = f" in {rest_s:g} s" if rest_s else ""
+        log.warning("%s ignores its stop (%s), so its process is killed%s", attempt, reason, when)
+        self.loop.call_later(rest_s, attempt.interrupt)
+
+    def _grace_s(self, channel: Channel) -> float:
+        stated = self._limits.stop_timeout
+        return _worker.STOP_GRACE_S if stated is None else stated
 
     async def _load(self) -> None:
         setup = self._setup()

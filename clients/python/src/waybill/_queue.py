@@ -193,6 +193,7 @@ class Queue:
         *,
         processes: int | None = None,
         drain_timeout: Duration | None = None,
+        stop_timeout: Duration | None = None,
         max_jobs: int | None = None,
         max_idle: Duration | None = None,
         max_jobs_per_process: int | None = None,
@@ -204,6 +205,7 @@ class Queue:
             concurrency=concurrency,
             processes=processes,
             drain_timeout=drain_timeout,
+            stop_timeout=stop_timeout,
             max_jobs=max_jobs,
             max_idle=max_idle,
             max_jobs_per_process=max_jobs_per_process,
@@ -215,6 +217,7 @@ class Queue:
         concurrency: int | None = None,
         *,
         drain_timeout: Duration | None = None,
+        stop_timeout: Duration | None = None,
         max_jobs: int | None = None,
         max_idle: Duration | None = None,
     ) -> None:
@@ -223,6 +226,7 @@ class Queue:
             self,
             concurrency=concurrency,
             drain_timeout=drain_timeout,
+            stop_timeout=stop_timeout,
             max_jobs=max_jobs,
             max_idle=max_idle,
         )
@@ -340,6 +344,7 @@ def work(
     concurrency: int | None = None,
     processes: int | None = None,
     drain_timeout: Duration | None = None,
+    stop_timeout: Duration | None = None,
     max_jobs: int | None = None,
     max_idle: Duration | None = None,
     max_jobs_per_process: int | None = None,
@@ -351,13 +356,15 @@ def work(
     all its jobs are stuck or a child process cannot start.
 
     Args:
-        queues: They take turns, so none starves another.
+        queues: A free slot gets the next job of any of them, and none starves another.
         concurrency: The jobs at once, over all queues. The default is `WAYBILL_CONCURRENCY`, or
             else `processes`, or else 1.
         processes: Jobs run in this many child processes, one in each at a time. A child imports
             the main script and the modules that define the functions.
         drain_timeout: This long after a signal, or at a second one, the running jobs are stopped
             without using an attempt.
+        stop_timeout: This long after its timeout or cancellation, a function that still runs is
+            interrupted. The default is a further job timeout, or with `processes` 10 s.
         max_jobs: The worker returns after this many jobs.
         max_idle: The worker returns after this long without a job.
         max_jobs_per_process: A child is replaced after this many jobs.
@@ -367,6 +374,7 @@ def work(
         concurrency=concurrency,
         processes=processes,
         drain_timeout=drain_timeout,
+        stop_timeout=stop_timeout,
         max_jobs=max_jobs,
         max_idle=max_idle,
         max_jobs_per_process=max_jobs_per_process,
@@ -379,12 +387,17 @@ async def awork(
     *queues: Queue,
     concurrency: int | None = None,
     drain_timeout: Duration | None = None,
+    stop_timeout: Duration | None = None,
     max_jobs: int | None = None,
     max_idle: Duration | None = None,
 ) -> None:
     """Like `work`, in the running event loop. Cancelling the task counts as a signal."""
     options = _work.Options(
-        concurrency=concurrency, drain_timeout=drain_timeout, max_jobs=max_jobs, max_idle=max_idle
+        concurrency=concurrency,
+        drain_timeout=drain_timeout,
+        stop_timeout=stop_timeout,
+        max_jobs=max_jobs,
+        max_idle=max_idle,
     )
     await _work.awork(registries_of(queues), options)
 

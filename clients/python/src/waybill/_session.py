@@ -1,4 +1,4 @@
-"""A worker's sessions: while one is open, the server renews the worker's leases in its queue."""
+"""A worker's sessions: while one is open, the server renews the worker's leases in its queues."""
 
 import asyncio
 import contextlib
@@ -13,13 +13,12 @@ import msgspec
 
 from ._board import Board
 from ._channel import Channel
-from ._errors import Error
+from ._errors import Error, Rejected
 from ._keeper_wire import Event, KeeperOrder, SessionOrder
-from ._wire import log
+from ._message import Message, read_messages
+from ._wire import Fields, log, millis
 
 CLOSE_TIMEOUT_S = 5
-# The server's, for a queue that has none.
-JOB_TIMEOUT_MS = 3 * 3_600_000
 # The child ignores the signals of its process group, since its parent still has jobs to finish.
 KEEPER = """
 import signal, sys
@@ -36,33 +35,59 @@ def new_name() -> str:
     return f"{host}@{os.urandom(8).hex()}"
 
 
+def new_attempt_id() -> str:
+    """With the same id, a repeated receive gets the jobs of a response that was lost."""
+    return os.urandom(16).hex()
+
+
 class Session:
-    def __init__(self, channel: Channel, name: str, concurrency: int) -> None:
-        self.name = name
+    """One stream and one receive for a worker's queues at one server."""
+
+    def __init__(self, channels: list[Channel], name: str, concurrency: int) -> None:
+        self.name, self.transport = name, channels[0].transport
         self.ready = asyncio.Event()
-        self._channel, self._concurrency = channel, concurrency
+        self._channels, self._concurrency = channels, concurrency
+        self._queues = [channel.queue.name for channel in channels]
         self._stream_ms = stream_ms()
 
-    def job_timeout_s(self) -> float:
-        settings = self._channel._settings or {}
-        return float(settings.get("jobTimeoutMs") or JOB_TIMEOUT_MS) / 1000
-
-    def order(self) -> SessionOrder:
+    def order(self, grace_s: Callable[[Channel], float]) -> SessionOrder:
         return SessionOrder(
             name=self.name,
-            queue=self._channel.queue.name,
-            endpoint=self._channel.transport.endpoint,
+            grace_s={channel.queue.name: grace_s(channel) for channel in self._channels},
+            endpoint=self.transport.endpoint,
             concurrency=self._concurrency,
             stream_ms=self._stream_ms,
-            job_timeout_s=self.job_timeout_s(),
         )
+
+    async def receive(self, count: int, wait_s: float) -> list[Message]:
+        attempt_id = new_attempt_id()
+        return await self._channels[0].repeat(lambda: self.try_receive(count, wait_s, attempt_id))
+
+    async def try_receive(self, count: int, wait_s: float, attempt_id: str) -> list[Message]:
+        fields: Fields = {"max": count, "attemptId": attempt_id, "waitMs": millis(wait_s)}
+        if len(self._channels) == 1:
+            path, fields["session"] = f"{self._channels[0].path}/receive", self.name
+        else:
+            path, fields["queues"] = f"sessions/{self.name}/receive", self._queues
+        for channel in self._channels:
+            await channel.declare()
+        body, timeout = msgspec.json.encode(fields), wait_s + self.transport.endpoint.timeout
+        try:
+            return read_messages(await self.transport.call("POST", path, body, timeout))
+        except Rejected as error:
+            errors = [channel._note_missing(error) for channel in self._channels]
+            raise errors[0] from None
 
     async def close(self) -> None:
         """Releases the unfinished jobs without using their attempts."""
+        if len(self._channels) == 1:
+            call = "DELETE", f"groups/{self._queues[0]}/sessions/{self.name}", b""
+        else:
+            body = msgspec.json.encode({"queues": self._queues})
+            call = "POST", f"sessions/{self.name}/close", body
         try:
             if self.ready.is_set():
-                path = f"groups/{self._channel.queue.name}/sessions/{self.name}"
-                await self._channel.transport.call("DELETE", path, timeout=CLOSE_TIMEOUT_S)
+                await self.transport.call(*call, timeout=CLOSE_TIMEOUT_S)
         except Error as error:
             log.warning("cannot close the session, so its jobs will move later: %s", error)
 
@@ -71,10 +96,14 @@ class Keeper:
     """The worker's side of the one process that holds all its sessions."""
 
     def __init__(
-        self, sessions: list[Session], board: Board | None, blocked_s: float | None
+        self,
+        sessions: list[Session],
+        board: Board | None,
+        grace_s: Callable[[Channel], float],
+        blocked_s: float | None,
     ) -> None:
         self._sessions = {session.name: session for session in sessions}
-        self._board, self._blocked_s = board, blocked_s
+        self._board, self._grace_s, self._blocked_s = board, grace_s, blocked_s
 
     async def hold(self, on_event: Callable[[Event], None]) -> None:
         """Keeps the sessions open until it is cancelled."""
@@ -89,7 +118,7 @@ class Keeper:
         # Unlike its arguments, a process's input hides the secret key from other users.
         order = KeeperOrder(
             parent=os.getpid(),
-            sessions=[session.order() for session in self._sessions.values()],
+            sessions=[session.order(self._grace_s) for session in self._sessions.values()],
             board=self._board.descriptor if self._board else None,
             board_size=self._board.size if self._board else 0,
             blocked_s=self._blocked_s,

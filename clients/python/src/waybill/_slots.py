@@ -1,4 +1,4 @@
-"""A worker's concurrency, at which its queues take turns."""
+"""A worker's concurrency."""
 
 import asyncio
 import sys
@@ -13,23 +13,20 @@ class Slots:
         self._budget = sys.maxsize if budget is None else budget
         self._turns: deque[asyncio.Future[None]] = deque()
 
-    async def reserve(self, most: int, goes_first: bool = False) -> int:
+    async def reserve(self, most: int) -> int:
         """Waits behind the earlier callers, and takes from 1 to `most` slots."""
         turns = self._turns
         count = 0 if turns else self.take(most)
         while not count:
             turn = asyncio.get_running_loop().create_future()
-            turns.insert(0 if goes_first else len(turns), turn)
+            turns.append(turn)
             try:
-                if goes_first:
-                    self.release(0)
                 await turn
                 count = self.take(most)
             finally:
                 turns.remove(turn)
                 if turns:
                     self.release(0)
-            goes_first = True  # A job that had already arrived has taken the slot.
         return count
 
     def take(self, most: int) -> int:
@@ -56,6 +53,3 @@ class Slots:
     def withdraw(self, count: int = 1) -> None:
         """Undoes a `release`, for a slot whose process is missing."""
         self._free -= count
-
-    def has_room(self) -> bool:
-        return self._free > 0 and self._budget > 0

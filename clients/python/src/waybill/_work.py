@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from . import _registry
 from ._blocking import is_main_thread, run_blocking
+from ._channel import Channel
 from ._feed import Feed
 from ._processes import ProcessOptions, ProcessWorker
 from ._registry import Registry
@@ -17,6 +18,7 @@ from ._wire import Duration, log, seconds
 from ._worker import Limits, Worker
 
 CONCURRENCY_MAX = 65535
+SESSION_QUEUES_MAX = 1024
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,6 +28,7 @@ class Options:
     concurrency: int | None = None
     processes: int | None = None
     drain_timeout: Duration | None = None
+    stop_timeout: Duration | None = None
     max_jobs: int | None = None
     max_idle: Duration | None = None
     max_jobs_per_process: int | None = None
@@ -61,6 +64,7 @@ class Options:
     def limits(self) -> Limits:
         return Limits(
             drain_timeout=None if self.drain_timeout is None else seconds(self.drain_timeout),
+            stop_timeout=None if self.stop_timeout is None else seconds(self.stop_timeout),
             max_jobs=self.max_jobs,
             max_idle=None if self.max_idle is None else seconds(self.max_idle),
         )
@@ -98,17 +102,33 @@ def create_feeds(
 ) -> list[Feed]:
     if not (registries := list(dict.fromkeys(registries))):
         raise ValueError("a worker needs a queue")
+    groups: list[dict[Registry, Channel]] = []
+    for registry in registries:
+        registry.check()
+        channel = registry.client._channel(registry.queue, is_blocking=False)
+        group = next((group for group in groups if fits(channel, list(group.values()))), None)
+        if group is None or not options.shares_concurrency:
+            groups.append(group := {})
+        group[registry] = channel
     name, feeds = new_name(), []
     slots = Slots(count, options.max_jobs)
-    for index, registry in enumerate(registries):
-        registry.check()
+    for index, group in enumerate(groups):
         if index and not options.shares_concurrency:
             slots, threads = Slots(count), Threads()
-        channel = registry.client._channel(registry.queue, is_blocking=False)
-        # The server wants another session for each queue.
-        session = Session(channel, f"{name}.{index}" if len(registries) > 1 else name, count)
-        feeds.append(Feed(channel, registry, session, slots, threads))
+        own_name = f"{name}.{index}" if len(groups) > 1 else name
+        session = Session(list(group.values()), own_name, count)
+        feeds += [Feed(channel, owner, session, slots, threads) for owner, channel in group.items()]
     return feeds
+
+
+def fits(channel: Channel, others: list[Channel]) -> bool:
+    """Returns whether a queue can share a session, which has one server, user and namespace."""
+    endpoint, other_endpoint = channel.transport.endpoint, others[0].transport.endpoint
+    return (
+        endpoint._replace(timeout=0) == other_endpoint._replace(timeout=0)
+        and len(others) < SESSION_QUEUES_MAX
+        and all(other.queue.name != channel.queue.name for other in others)
+    )
 
 
 def check_count(name: str, value: int | None, most: float = math.inf) -> None:

@@ -1,7 +1,7 @@
 """Runs the jobs of its queues, and stops cleanly. All of it runs on one event loop."""
 
 import asyncio
-import functools
+import contextlib
 import logging
 import math
 from collections.abc import Coroutine
@@ -10,13 +10,14 @@ from typing import Any, cast
 
 from ._attempt import Attempt, Outcome
 from ._board import TOLD, Board
+from ._channel import Channel
 from ._delivery import Delivery
 from ._errors import Error, Rejected
-from ._feed import RECEIVE_JOBS, Feed
+from ._feed import RECEIVE_JOBS, Feed, Receiver
 from ._job import StopReason
 from ._keeper_wire import Event
 from ._message import Message
-from ._outcomes import Snooze, nack_for
+from ._outcomes import STUCK, Snooze, nack_for
 from ._session import Keeper
 from ._wire import log
 
@@ -34,6 +35,7 @@ class Limits:
     """When a worker ends. Times are seconds."""
 
     drain_timeout: float | None = None
+    stop_timeout: float | None = None
     max_jobs: int | None = None
     max_idle: float | None = None
     # Whether the process is the worker's, which may then exit if a job blocks it.
@@ -49,13 +51,15 @@ class Worker:
 
     def __init__(self, feeds: list[Feed], limits: Limits) -> None:
         self.loop = asyncio.get_running_loop()
-        self._feeds = {feed.session.name: feed for feed in feeds}
+        self._feeds, self._receiver = feeds, Receiver(feeds, self._begin)
+        self._sessions = list(self._receiver.slots_by_session)
         self._limits = limits
         self._concurrency = sum(slots.size for slots in {feed.slots for feed in feeds})
         self._board: Board | None = None
         self._unanswered = self._begun = 0
         self._busy_at = 0.0
         self._attempts: dict[Key, Attempt] = {}
+        self._feed_of: dict[Key, Feed] = {}
         self._early_stops: dict[Key, StopReason] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_draining = self._was_interrupted = False
@@ -103,28 +107,27 @@ class Worker:
             if self._tasks:
                 await asyncio.wait(self._tasks, timeout=1)
             await self._unload()
-            await asyncio.gather(*(feed.session.close() for feed in self._feeds.values()))
+            await asyncio.gather(*(session.close() for session in self._sessions))
             if self._board:
                 self._board.close()
 
     async def _load(self) -> None:
         """Makes ready what runs the functions."""
-        for feed in self._feeds.values():
+        for feed in self._feeds:
             await feed.registry.start(feed.threads)
 
     async def _unload(self) -> None:
-        for feed in self._feeds.values():
+        for feed in self._feeds:
             feed.threads.close()
 
     async def _open(self, patience: float) -> None:
-        feeds = self._feeds.values()
-        for feed in feeds:
+        for feed in self._feeds:
             await feed.channel.repeat(feed.channel.declare, patience)
-        blocked_s = 2 * STOP_GRACE_S if self._limits.owns_process else None
-        keeper = Keeper([feed.session for feed in feeds], self._board, blocked_s)
+        blocked_s = STOP_GRACE_S if self._limits.owns_process else None
+        keeper = Keeper(self._sessions, self._board, self._grace_s, blocked_s)
         self._spawn(keeper.hold(self._on_event))
-        for feed in feeds:
-            await feed.session.ready.wait()
+        for session in self._sessions:
+            await session.ready.wait()
 
     async def _start(self) -> None:
         try:
@@ -135,23 +138,17 @@ class Worker:
         await self._open(math.inf)
         # Python shows only warnings until an application configures its logging.
         level = logging.INFO if log.hasHandlers() else logging.WARNING
-        for feed in self._feeds.values():
+        for feed in self._feeds:
             log.log(
                 level, "worker %s works on queue %s", feed.session.name, feed.channel.queue.name
             )
             for schedule in feed.registry.schedules.values():
                 self._spawn(schedule.keep_planned(feed.channel))
-            self._start_receiving(feed)
+        for session, slots in self._receiver.slots_by_session.items():
+            for _ in range(min(math.ceil(slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
+                self._spawn(self._receiver.run(session))
         if self._limits.max_idle is not None:
             self._spawn(self._drain_when_idle(self._limits.max_idle))
-
-    def _start_receiving(self, feed: Feed) -> None:
-        begin = functools.partial(self._begin, feed)
-        if feed.slots.size == self._concurrency and len(self._feeds) > 1:
-            self._spawn(feed.receive_in_turns(begin, functools.partial(self._give_back, feed)))
-        else:
-            for _ in range(min(math.ceil(feed.slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
-                self._spawn(feed.receive_alone(begin))
 
     async def _drain_when_idle(self, max_idle: float) -> None:
         self._busy_at = self.loop.time()
@@ -167,15 +164,12 @@ class Worker:
         self._begun += 1
         self._spawn(self._work_on(feed, self._admit(feed, message)))
 
-    def _give_back(self, feed: Feed, message: Message) -> None:
-        self._spawn(Attempt(Delivery(feed.channel, message)).report("nack", nack_for(Snooze(0))))
-
     def _admit(self, feed: Feed, message: Message) -> Attempt:
         attempt = self._create_attempt(Delivery(feed.channel, message))
         if self._board:
             attempt.delivery.cell = self._board.occupy(feed.session.name, message.delivery)
         key = feed.session.name, message.delivery
-        self._attempts[key] = attempt
+        self._attempts[key], self._feed_of[key] = attempt, feed
         attempt.job._stopping = self._early_stops.pop(key, None)
         return attempt
 
@@ -189,7 +183,7 @@ class Worker:
         finally:
             key = feed.session.name, attempt.delivery.message.delivery
             if self._attempts.get(key) is attempt:
-                del self._attempts[key]
+                del self._attempts[key], self._feed_of[key]
             if not self._attempts:
                 self._busy_at = self.loop.time()
                 if self._begun == self._limits.max_jobs:
@@ -238,10 +232,14 @@ class Worker:
     def _on_stop(self, event: Event) -> None:
         key, reason = (event.session, event.delivery), cast(StopReason, event.reason)
         if attempt := self._attempts.get(key):
+            if attempt.is_hung:
+                return  # Each new stream repeats the stop.
             if cell := attempt.delivery.cell:
                 cell.board.mark(cell.index, TOLD)
             attempt.stop(reason)
-            self.loop.call_later(STOP_GRACE_S, self._check_stopped, event.session, attempt)
+            feed = self._feed_of[key]
+            delay_s = min(STOP_GRACE_S, self._grace_s(feed.channel))
+            self.loop.call_later(delay_s, self._check_stopped, feed, attempt)
         else:
             # After a job has blocked the interpreter, a stop can overtake its delivery.
             self._early_stops[key] = reason
@@ -260,42 +258,61 @@ class Worker:
 
     def _close_feeds(self) -> None:
         self._is_draining = True
-        for feed in self._feeds.values():
-            feed.is_open = False
+        self._receiver.is_open = False
 
     def _end_if_drained(self) -> None:
         if self._is_draining and all(attempt.is_hung for attempt in self._attempts.values()):
             self._has_ended.set()
 
-    def _check_stopped(self, session: str, attempt: Attempt) -> None:
+    def _check_stopped(self, feed: Feed, attempt: Attempt) -> None:
         if not (attempt.delivery.is_over or attempt.is_hung):
             attempt.is_hung = True
-            self._on_hung(self._feeds[session], attempt)
+            self._on_hung(feed, attempt)
             self._end_if_drained()
 
+    def _grace_s(self, channel: Channel) -> float:
+        """Returns the time from a job's stop to its interrupt.
+
+        Many sound functions never look at their stop. They may still succeed late, or clean up.
+        """
+        stated = self._limits.stop_timeout
+        return max(channel.job_timeout_s(), STOP_GRACE_S) if stated is None else stated
+
+    def _grace_after_warning_s(self, feed: Feed) -> float:
+        return max(self._grace_s(feed.channel) - STOP_GRACE_S, 0)
+
     def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
-        job, job_timeout_s = attempt.job, feed.session.job_timeout_s()
-        # A job that has seen its stop is cleaning up, and the success of a lost one may count.
-        patience_s = job_timeout_s if job._knows_of_stop or job._stopping == "lost" else 0
+        rest_s = self._grace_after_warning_s(feed)
         log.warning(
             "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
             "it is interrupted %s",
             attempt,
-            job._stopping,
-            f"in {patience_s:g} s" if patience_s else "now",
+            attempt.job._stopping,
+            f"in {rest_s:g} s, or sooner with stop_timeout" if rest_s else "now",
         )
-        # A cancelled job may be in one long native call, for which it has a right to its time.
-        stuck_s = STOP_GRACE_S + (patience_s if job._stopping == "timeout" else job_timeout_s)
-        self.loop.call_later(patience_s, attempt.interrupt)
-        self.loop.call_later(stuck_s, self._check_interrupted, feed, attempt)
+        self.loop.call_later(rest_s, attempt.interrupt)
+        self.loop.call_later(rest_s + STOP_GRACE_S, self._check_interrupted, feed, attempt)
 
     def _check_interrupted(self, feed: Feed, attempt: Attempt) -> None:
+        if not attempt.delivery.is_over:
+            self._spawn(self._give_up(feed, attempt))
+
+    async def _give_up(self, feed: Feed, attempt: Attempt) -> None:
+        """The server hears of a stuck job first, since the worker may have to end for it."""
+        channel, message = feed.channel, attempt.delivery.message
+        if cell := attempt.delivery.cell:
+            cell.board.mark_stuck(cell)
+        with contextlib.suppress(Error):
+            await channel.repeat(
+                lambda: channel.report("nack", message.receipt_handle, message.delivery, STUCK),
+                STOP_GRACE_S,
+            )
         if attempt.delivery.is_over:
             return
         attempt.is_stuck = True
         stuck = sum(
-            other.is_stuck and self._feeds[session].slots is feed.slots
-            for (session, _), other in self._attempts.items()
+            other.is_stuck and self._feed_of[key].slots is feed.slots
+            for key, other in self._attempts.items()
         )
         log.error(
             "%s is stuck where Python cannot interrupt it, so the worker has lost %d of %d slots; "

@@ -23,4 +23,4 @@ export type ToChild =
 export type FromChild =
   | { waybill: "ready" }
   | { waybill: "failed"; error: string }
-  | { waybill: "outcome"; outcome?: Outcome; memory?: number };
+  | { waybill: "outcome"; outcome?: Outcome; wasStopped?: boolean; memory?: number };

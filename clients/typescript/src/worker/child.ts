@@ -57,10 +57,12 @@ export async function serve(
 function runJobs(sources: Source[], tellsMemory: boolean): Promise<void> {
   let delivery: Delivery | undefined;
   const report = (outcome: Outcome | undefined) => {
+    const wasStopped = delivery?.wasStopped;
     delivery = undefined;
     tell({
       waybill: "outcome",
       outcome,
+      wasStopped,
       memory: tellsMemory ? process.memoryUsage.rss() : undefined,
     });
   };

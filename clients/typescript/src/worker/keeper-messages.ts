@@ -12,8 +12,25 @@ export interface ThreadData {
 export interface SessionTerms {
   target: Target;
   path: string;
-  body: { session: string; concurrency: number; forMs: number };
-  jobTimeoutMs: number;
+  body: {
+    session: string;
+    queues: string[] | undefined;
+    concurrency: number;
+    stuck?: number;
+    handles: boolean;
+    forMs: number;
+  };
+  close: { method: "POST" | "DELETE"; path: string; body: object };
+  /** For each queue, the time that a stopped job has to end. */
+  graceMs: Map<string, number>;
+}
+
+export interface Stop {
+  delivery: string;
+  topic: string;
+  messageId: string;
+  receiptHandle: string;
+  reason: Stopped["reason"];
 }
 
 export interface ProgressTerms {
@@ -26,13 +43,14 @@ export interface ProgressTerms {
 export type Order =
   | ({ kind: "hold"; id: number } & SessionTerms)
   | { kind: "watch"; id: number; memory: SharedArrayBuffer }
+  | { kind: "stuck"; id: number; count: number }
   | { kind: "drop"; id: number }
   | ({ kind: "progress" } & ProgressTerms)
   | { kind: "follow"; pid: number };
 
 export type SessionEvent =
   | { event: "ready" }
-  | { event: "stop"; delivery: string; messageId: string; reason: Stopped["reason"] }
+  | ({ event: "stop" } & Stop)
   | { event: "drain" }
   | { event: "ending"; inMs: number; receivedAt: number }
   | { event: "broken"; message: string; code?: string };

@@ -13,6 +13,11 @@ declare const KEEPER_THREAD_SOURCE: string;
 /** Ends what an order has begun. */
 export type Drop = () => Promise<void>;
 
+export interface Hold {
+  drop: Drop;
+  setStuck(count: number): void;
+}
+
 let shared: Keeper | undefined;
 
 /** The thread that acts for this process while a job blocks its event loop. */
@@ -60,11 +65,14 @@ export class Keeper {
   }
 
   /** Holds the streams of a session. */
-  hold(terms: SessionTerms, onEvent: (event: SessionEvent) => void): Drop {
+  hold(terms: SessionTerms, onEvent: (event: SessionEvent) => void): Hold {
     const id = ++this.#orders;
     this.#listeners.set(id, onEvent);
     this.#order({ kind: "hold", id, ...terms });
-    return () => this.#drop(id);
+    return {
+      drop: () => this.#drop(id),
+      setStuck: (count) => this.#order({ kind: "stuck", id, count }),
+    };
   }
 
   /** Ends the process if a job in these slots blocks the event loop past its timeout. */

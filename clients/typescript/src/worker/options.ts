@@ -12,6 +12,11 @@ export interface WorkOptions {
   signal?: AbortSignal | undefined;
   /** Jobs that still run this long after that request are stopped; by default never. */
   drainTimeoutMs?: number | undefined;
+  /**
+   * A function that runs on for this long after its timeout or cancellation is given up. The
+   * default is a further job timeout, or with `processes` 10 s.
+   */
+  stopTimeoutMs?: number | undefined;
   /** The worker receives no more jobs than this, and returns when they have ended. */
   maxJobs?: number | undefined;
   /** The worker returns after this time without a job. */
@@ -31,6 +36,7 @@ export interface Config {
   concurrency: number;
   signal?: AbortSignal;
   drainTimeoutMs: number;
+  stopTimeoutMs?: number;
   maxJobs: number;
   maxIdleMs: number;
   children?: ChildConfig;
@@ -48,13 +54,15 @@ export function configOf(options: WorkOptions): Config {
     "concurrency",
     "signal",
     "drainTimeoutMs",
+    "stopTimeoutMs",
     "maxJobs",
     "maxIdleMs",
     "processes",
     ...CHILD_OPTIONS,
   ]);
-  const { signal, drainTimeoutMs = Infinity, maxIdleMs = Infinity } = options;
+  const { signal, drainTimeoutMs = Infinity, stopTimeoutMs, maxIdleMs = Infinity } = options;
   if (!(drainTimeoutMs >= 0)) throw new RangeError("drainTimeoutMs must be 0 or more");
+  if (!((stopTimeoutMs ?? 0) >= 0)) throw new RangeError("stopTimeoutMs must be 0 or more");
   if (!(maxIdleMs >= 0)) throw new RangeError("maxIdleMs must be 0 or more");
   const children = childConfigOf(options);
   const usual = Number(process.env.WAYBILL_CONCURRENCY || (children?.count ?? 1));
@@ -64,7 +72,7 @@ export function configOf(options: WorkOptions): Config {
     throw new RangeError("a process runs one job at a time; raise processes, or lower concurrency");
   }
   const maxJobs = limitOf("maxJobs", options.maxJobs);
-  return { concurrency, signal, drainTimeoutMs, maxJobs, maxIdleMs, children };
+  return { concurrency, signal, drainTimeoutMs, stopTimeoutMs, maxJobs, maxIdleMs, children };
 }
 
 function childConfigOf(options: WorkOptions): ChildConfig | undefined {

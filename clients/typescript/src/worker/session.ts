@@ -1,47 +1,108 @@
 import { hostname } from "node:os";
+import type { Source } from "../delivery.js";
 import { randomId } from "../message.js";
 import type { RemoteQueue } from "../remote-queue.js";
-import type { SessionEvent } from "./keeper-messages.js";
-import type { Drop, Keeper } from "./keeper.js";
+import type * as wire from "../wire.js";
+import type { SessionEvent, SessionTerms } from "./keeper-messages.js";
+import type { Hold, Keeper } from "./keeper.js";
 import { CLOSE_MS } from "./limits.js";
 
+const QUEUES_MAX = 1024;
+
 /** Returns a name that leaves room for a dot and a number of five digits. */
-export function newWorkerName(queues: number): string {
+export function newWorkerName(sessions: number): string {
   const host = hostname().replace(/[^\w.:-]/g, "-");
-  return `${host.slice(0, queues > 1 ? 77 : 80)}@${randomId().slice(-16)}`;
+  return `${host.slice(0, sessions > 1 ? 77 : 80)}@${randomId().slice(-16)}`;
 }
 
-/** A worker's proof of life for one queue. While it is open, the server renews the leases. */
-export class Session {
-  readonly #path: string;
-  readonly #drop: Drop;
+/** Groups the queues that can share a session, which has one user and namespace. */
+export function bySession(sources: readonly Source[]): Source[][] {
+  const byTarget = new Map<string, Source[][]>();
+  for (const source of sources) {
+    const { prefix, headers } = source.queue.connection.target;
+    const key = JSON.stringify([prefix, headers]);
+    const groups = byTarget.get(key) ?? [];
+    const last = groups.at(-1);
+    if (last && last.length < QUEUES_MAX) last.push(source);
+    else byTarget.set(key, [...groups, [source]]);
+  }
+  return [...byTarget.values()].flat();
+}
 
-  constructor(
-    keeper: Keeper,
-    private readonly queue: RemoteQueue,
-    readonly name: string,
-    concurrency: number,
-    onEvent: (event: SessionEvent) => void,
-  ) {
-    this.#path = `/groups/${queue.name}/sessions`;
-    const body = { session: name, concurrency, forMs: streamMs() };
-    const { connection, jobTimeoutMs } = queue;
-    this.#drop = keeper.hold(
-      { target: connection.target, path: this.#path, body, jobTimeoutMs },
-      onEvent,
-    );
+export interface SessionOptions {
+  name: string;
+  concurrency: number;
+  /** Returns the time that a stopped job has to end. */
+  graceMs: (queue: RemoteQueue) => number;
+  onEvent: (event: SessionEvent) => void;
+}
+
+/** A worker's proof of life for its queues. While it is open, the server renews the leases. */
+export class Session {
+  /** By the name of the queue. */
+  readonly sources: ReadonlyMap<string, Source>;
+  readonly first: RemoteQueue;
+  readonly #name: string;
+  /** Unset for a single queue, whose calls have its name in their paths. */
+  readonly #queues?: string[];
+  readonly #close: SessionTerms["close"];
+  readonly #hold: Hold;
+
+  constructor(keeper: Keeper, sources: readonly Source[], options: SessionOptions) {
+    const { name, concurrency, graceMs, onEvent } = options;
+    this.sources = new Map(sources.map((source) => [source.queue.name, source]));
+    this.first = (sources[0] as Source).queue;
+    this.#name = name;
+    const queues = (this.#queues = sources.length > 1 ? [...this.sources.keys()] : undefined);
+    const path = queues ? "/sessions" : `/groups/${this.first.name}/sessions`;
+    this.#close = queues
+      ? { method: "POST", path: `${path}/${name}/close`, body: { queues } }
+      : { method: "DELETE", path: `${path}/${name}`, body: {} };
+    const terms: SessionTerms = {
+      target: this.first.connection.target,
+      path,
+      body: { session: name, queues, concurrency, handles: true, forMs: streamMs() },
+      close: this.#close,
+      graceMs: new Map(sources.map(({ queue }) => [queue.name, graceMs(queue)])),
+    };
+    this.#hold = keeper.hold(terms, onEvent);
+  }
+
+  /** Makes one try to receive the jobs of any of its queues. */
+  async receive(
+    request: { max: number; waitMs: number; attemptId: string },
+    signal: AbortSignal,
+  ): Promise<wire.Received[]> {
+    const queues = this.#queues;
+    if (!queues) return this.first.receive({ ...request, session: this.#name }, signal);
+    for (const { queue } of this.sources.values()) await queue.create(signal);
+    try {
+      const response = await this.first.connection.request<{ messages: wire.Received[] }>(
+        `/sessions/${this.#name}/receive`,
+        { ...request, queues },
+        { waitMs: request.waitMs, signal },
+      );
+      return response.messages;
+    } catch (error) {
+      let thrown = error as Error;
+      for (const { queue } of this.sources.values()) thrown = queue.recreateAfter(error as Error);
+      throw thrown;
+    }
+  }
+
+  /** Lets the next streams tell the server how many slots are stuck. */
+  setStuck(count: number): void {
+    this.#hold.setStuck(count);
   }
 
   /** Releases the unfinished jobs, without using their attempts. */
   async close(): Promise<void> {
-    await this.#drop();
-    const { connection } = this.queue;
-    const options = { method: "DELETE", signal: AbortSignal.timeout(CLOSE_MS) } as const;
+    await this.#hold.drop();
+    const { connection } = this.first;
+    const { method, path, body } = this.#close;
+    const options = { method, signal: AbortSignal.timeout(CLOSE_MS) };
     try {
-      await connection.repeat(
-        () => connection.request(`${this.#path}/${this.name}`, {}, options),
-        options.signal,
-      );
+      await connection.repeat(() => connection.request(path, body, options), options.signal);
     } catch (error) {
       connection.warn(`cannot close the worker's session, which will expire: ${String(error)}`);
     }

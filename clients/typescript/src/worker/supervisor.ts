@@ -9,7 +9,7 @@ import type * as wire from "../wire.js";
 import { ASSIGNMENT, type Assignment, type FromChild, type ToChild } from "./child-messages.js";
 import { CLEANUP_MS } from "./limits.js";
 import type { ChildConfig } from "./options.js";
-import { killGroup } from "./process-group.js";
+import { killGroup, mayHaveSubprocesses } from "./process-group.js";
 import type { Attempt, Runner } from "./runner.js";
 
 /** Code that crashes right after its start must not keep a core busy. */
@@ -144,7 +144,12 @@ export class Supervisor implements Runner {
       if (child.state !== "busy") return;
       child.state = "idle";
       const { maxJobs, maxMemory } = this.config;
-      if (child.jobs >= maxJobs || (message.memory ?? 0) > maxMemory) dismiss(child);
+      // The shell of `exec` dies with a stopped job, but the program that it has started would
+      // run beside the next attempt. It ends with its child.
+      const leavesPrograms = message.wasStopped && mayHaveSubprocesses(child.process.pid ?? 0);
+      if (leavesPrograms || child.jobs >= maxJobs || (message.memory ?? 0) > maxMemory) {
+        dismiss(child);
+      }
     }
   }
 

@@ -3,16 +3,18 @@
 // Such a job never hears its stop, while this thread would go on proving that the worker lives.
 // Nothing can end the function alone: V8 would drop the pending continuations of all other code
 // with it. So the process has to end.
+import type { Target } from "../events.js";
 import { pause } from "../time.js";
-import type { SessionEvent, ThreadData } from "./keeper-messages.js";
+import type { SessionTerms, Stop, ThreadData } from "./keeper-messages.js";
 import { CLEANUP_MS } from "./limits.js";
 import { markOf, type Slots } from "./slots.js";
 
 const LOOK_MS = 1000;
 const PROBE_MS = 1000;
 
-interface StoppedJob {
-  id: string;
+export interface StoppedJob {
+  stop: Stop;
+  target: Target;
   /** From this time on, the job has no right to its slot. */
   overdueAt: number;
 }
@@ -26,14 +28,14 @@ export class Watchdog {
   constructor(
     private readonly data: ThreadData,
     private readonly ping: () => void,
-    private readonly onStuck: (id: string) => Promise<void>,
+    private readonly onStuck: (job: StoppedJob, isCulprit: boolean) => Promise<void>,
   ) {}
 
-  noteStop(stop: SessionEvent & { event: "stop" }, jobTimeoutMs: number): void {
+  noteStop(stop: Stop, { target, graceMs }: SessionTerms): void {
     const mark = markOf(stop.delivery);
     if (this.#stopped.has(mark)) return;
-    const overdueAt = performance.now() + (stop.reason === "timeout" ? 0 : jobTimeoutMs);
-    this.#stopped.set(mark, { id: stop.messageId, overdueAt });
+    const overdueAt = performance.now() + (graceMs.get(stop.topic) ?? 0);
+    this.#stopped.set(mark, { stop, target, overdueAt });
     if (!this.#isWatching) void this.#watch();
   }
 
@@ -55,8 +57,10 @@ export class Watchdog {
         this.ping();
       } else if (overdue.size > 0 && ++silentLooks * LOOK_MS >= CLEANUP_MS) {
         silentLooks = 0;
-        const blocker = await this.#findBlocker(overdue, running.size);
-        if (blocker && pongs === Atomics.load(this.data.pongs, 0)) await this.onStuck(blocker.id);
+        const [blocker, isCertain] = await this.#findBlocker(overdue, running.size);
+        if (blocker && pongs === Atomics.load(this.data.pongs, 0)) {
+          await this.onStuck(blocker, isCertain);
+        }
       }
     }
     this.#isWatching = false;
@@ -66,11 +70,11 @@ export class Watchdog {
   async #findBlocker(
     overdue: Map<number, StoppedJob>,
     running: number,
-  ): Promise<StoppedJob | undefined> {
+  ): Promise<[blocker: StoppedJob | undefined, isCertain: boolean]> {
     const { probe } = this.data;
     const delivery = probe && (await evaluate(`globalThis[Symbol.for("${probe}")]()`));
-    if (typeof delivery === "string") return overdue.get(markOf(delivery));
-    return overdue.size === running ? [...overdue.values()][0] : undefined;
+    if (typeof delivery === "string") return [overdue.get(markOf(delivery)), true];
+    return [overdue.size === running ? [...overdue.values()][0] : undefined, running === 1];
   }
 }
 

@@ -1,5 +1,4 @@
 import { once, setMaxListeners } from "node:events";
-import { POLL_MS } from "../connection.js";
 import type { ServedQueue, Source } from "../delivery.js";
 import { isQueueMissing, Rejected, Stopped, WaybillError } from "../errors.js";
 import { randomId } from "../message.js";
@@ -9,13 +8,13 @@ import { pause, TIMER_MS_MAX } from "../time.js";
 import type * as wire from "../wire.js";
 import type { SessionEvent } from "./keeper-messages.js";
 import { Keeper } from "./keeper.js";
-import { CLEANUP_MS } from "./limits.js";
+import { CLEANUP_MS, STUCK } from "./limits.js";
 import type { Config } from "./options.js";
+import { type Receive, Receives } from "./receives.js";
 import { type Attempt, LocalRunner, type Runner } from "./runner.js";
-import { newWorkerName, Session } from "./session.js";
+import { bySession, newWorkerName, Session } from "./session.js";
 import { listenToSignals, SIGNALS } from "./signals.js";
 import { Supervisor } from "./supervisor.js";
-import { type Turn, Turns } from "./turns.js";
 
 const ECHO_MS = 500;
 const EXIT_MS = 2000;
@@ -28,7 +27,8 @@ const RELEASE: Outcome = ["nack", { count: false, delayMs: 0 }];
 
 /** A job that counts towards the concurrency. */
 interface RunningJob {
-  queue: RemoteQueue;
+  session: Session;
+  source: Source;
   message: wire.Received;
   attempt: Attempt | undefined;
   /** Set from the job's first stop on. */
@@ -41,13 +41,14 @@ export class Worker {
   readonly #name: string;
   readonly #sources: Source[];
   readonly #sessions: Session[] = [];
-  readonly #turns: Turns;
+  readonly #groups: Source[][];
+  readonly #receives: Receives<Session>;
   readonly #running = new Set<RunningJob>();
   /** Those of them that have ignored a stop. Their leases are gone, so no drain waits for them. */
   readonly #hung = new Set<RunningJob>();
-  /** Those of the hung jobs that are also past their timeout, and may never return. */
+  /** Those of the hung jobs that have also outlasted their grace, and may never return. */
   readonly #stuck = new Set<RunningJob>();
-  readonly #disconnected = new Set<RemoteQueue>();
+  readonly #disconnected = new Set<Session>();
   #keeper?: Keeper;
   #runner?: Runner;
   #state: "starting" | "working" | "draining" | "stopping" = "starting";
@@ -64,12 +65,13 @@ export class Worker {
   ) {
     const { signal } = this.#end;
     setMaxListeners(0, signal);
-    this.#name = newWorkerName(queues.length);
     this.#sources = queues.map((served) => ({
       ...served,
       reports: newReports(served.queue.connection, signal),
     }));
-    this.#turns = new Turns(queues.length, config.concurrency, POLL_MS);
+    this.#groups = bySession(this.#sources);
+    this.#name = newWorkerName(this.#groups.length);
+    this.#receives = new Receives(this.#groups.length, config.concurrency);
   }
 
   async run(): Promise<void> {
@@ -125,7 +127,7 @@ export class Worker {
     this.#runner = this.#newRunner(keeper);
     await this.#runner.start();
     if (this.#state !== "starting") return;
-    for (const [index, source] of this.#sources.entries()) this.#openSession(keeper, source, index);
+    for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
     while (!signal.aborted) {
       for (const { queue, definitions } of this.#sources) {
         for (const schedule of definitions.schedules.values()) {
@@ -150,23 +152,28 @@ export class Worker {
     return new LocalRunner(this.#sources, concurrency, keeper);
   }
 
-  #openSession(keeper: Keeper, { queue, definitions }: Source, index: number): void {
-    const { functions, schedules } = definitions;
-    if (schedules.size === 0 && ![...functions.values()].some((target) => target.hasHandler)) {
-      queue.connection.warn(`a worker of ${queue.name} has no handlers; import the jobs first`);
+  #openSession(keeper: Keeper, sources: Source[], index: number): void {
+    for (const { queue, definitions } of sources) {
+      const { functions, schedules } = definitions;
+      if (schedules.size === 0 && ![...functions.values()].some((target) => target.hasHandler)) {
+        queue.connection.warn(`a worker of ${queue.name} has no handlers; import the jobs first`);
+      }
     }
-    // The server takes a session's name for one queue only.
-    const name = this.#sources.length === 1 ? this.#name : `${this.#name}.${index}`;
-    const onEvent = (event: SessionEvent) => this.#onEvent(queue, index, event);
-    this.#sessions.push(new Session(keeper, queue, name, this.config.concurrency, onEvent));
+    const session: Session = new Session(keeper, sources, {
+      name: this.#groups.length === 1 ? this.#name : `${this.#name}.${index}`,
+      concurrency: this.config.concurrency,
+      graceMs: (queue) => this.#graceMs(queue),
+      onEvent: (event) => this.#onEvent(session, event),
+    });
+    this.#sessions.push(session);
   }
 
-  #onEvent(queue: RemoteQueue, index: number, event: SessionEvent): void {
+  #onEvent(session: Session, event: SessionEvent): void {
     if (event.event === "ready") {
-      this.#onReady(queue, index);
+      this.#onReady(session);
     } else if (event.event === "stop") {
       for (const job of this.#running) {
-        if (job.queue === queue && job.message.delivery === event.delivery) {
+        if (job.session === session && job.message.delivery === event.delivery) {
           this.#stop(job, event.reason);
         }
       }
@@ -176,46 +183,56 @@ export class Worker {
       const leftMs = event.receivedAt + event.inMs - Date.now();
       this.#after(leftMs - STOP_BEFORE_END_MS, () => this.#stopJobs());
     } else if (event.event === "broken") {
-      this.#disconnected.add(queue);
+      this.#disconnected.add(session);
       if (event.code && !isQueueMissing(event)) this.#fail(new Rejected(event.code, event.message));
-      else queue.connection.warnRarely(`retrying: ${event.message}`);
+      else session.first.connection.warnRarely(`retrying: ${event.message}`);
     }
   }
 
-  #onReady(queue: RemoteQueue, index: number): void {
-    const { connection, name } = queue;
-    const wasDisconnected = this.#disconnected.delete(queue);
+  #onReady(session: Session): void {
+    const wasDisconnected = this.#disconnected.delete(session);
     if (this.#state === "starting") {
       this.#state = "working";
       this.#idleSince = performance.now();
     }
-    if (this.#state === "working" && this.#turns.open(index)) {
-      connection.warn(`worker ${this.#name} works on queue ${name}`);
+    if (this.#state === "working" && this.#receives.open(session)) {
+      for (const { queue } of session.sources.values()) {
+        queue.connection.warn(`worker ${this.#name} works on queue ${queue.name}`);
+      }
       this.#plan();
     } else if (wasDisconnected) {
-      connection.warnRarely(`a worker of ${name} is connected again`);
+      session.first.connection.warnRarely(`a worker of ${this.#queueNames} is connected again`);
     }
+  }
+
+  /** Many sound handlers never read their signal. They may still succeed late, or clean up. */
+  #graceMs(queue: RemoteQueue): number {
+    const { stopTimeoutMs, children } = this.config;
+    const usualMs = children ? CLEANUP_MS : Math.max(queue.jobTimeoutMs, CLEANUP_MS);
+    return Math.min(stopTimeoutMs ?? usualMs, TIMER_MS_MAX);
   }
 
   #stop(job: RunningJob, reason: Stopped["reason"]): void {
     job.attempt?.stop(reason);
-    job.timer ??= setTimeout(() => this.#onIgnoredStop(job, reason), CLEANUP_MS);
+    const delayMs = Math.min(this.#graceMs(job.source.queue), CLEANUP_MS);
+    job.timer ??= setTimeout(() => this.#onIgnoredStop(job, reason), delayMs);
   }
 
   #onIgnoredStop(job: RunningJob, reason: Stopped["reason"]): void {
-    const { queue, message, attempt } = job;
+    const { source, message, attempt } = job;
+    const { connection } = source.queue;
     const problem = `job ${message.messageId} ignores its stop (${reason})`;
-    if (attempt?.kill) {
-      queue.connection.warn(`${problem}, so its process is killed`);
-      return attempt.kill();
-    }
+    const restMs = Math.max(this.#graceMs(source.queue) - CLEANUP_MS, 0);
     this.#hung.add(job);
-    const advice = "no job takes its place until it returns, so make it obey job.signal";
-    queue.connection.warn(`${problem}; ${advice}`);
-    // Many sound handlers never read their signal, and a cancel must not end their worker.
-    // So such a job gets the time that it could have taken without the cancel.
-    const patienceMs = reason === "timeout" ? 0 : Math.min(queue.jobTimeoutMs, TIMER_MS_MAX);
-    job.timer = setTimeout(() => this.#onStuck(job), patienceMs);
+    if (attempt?.kill) {
+      const when = restMs > 0 ? ` in ${restMs / 1000} s` : "";
+      connection.warn(`${problem}, so its process is killed${when}`);
+      job.timer = setTimeout(() => attempt.kill?.(), restMs);
+    } else {
+      const advice = "no job takes its place until it returns, so make it obey job.signal";
+      connection.warn(`${problem}; ${advice}`);
+      job.timer = setTimeout(() => this.#onStuck(job), restMs + CLEANUP_MS);
+    }
     this.#plan();
   }
 
@@ -223,7 +240,13 @@ export class Worker {
     this.#stuck.add(job);
     const share = `${this.#stuck.size} of ${this.config.concurrency}`;
     this.#log(`has ${share} slots stuck, the latest with job ${job.message.messageId}`);
+    void this.#report(job.source, job.message, ["nack", STUCK]);
+    this.#showStuck();
     this.#plan();
+  }
+
+  #showStuck(): void {
+    for (const session of this.#sessions) session.setStuck(this.#stuck.size);
   }
 
   /** Acts once on all that this turn of the event loop has changed. */
@@ -243,7 +266,7 @@ export class Worker {
     const isIdle = this.#running.size === this.#stuck.size;
     const isDone =
       isIdle &&
-      (this.#begunJobs >= maxJobs || this.#turns.wereEmptyAfter(this.#idleSince + maxIdleMs));
+      (this.#begunJobs >= maxJobs || this.#receives.wereEmptyAfter(this.#idleSince + maxIdleMs));
     if (this.#stuck.size > 0 && (isDone || this.#stuck.size >= concurrency)) {
       const ids = [...this.#stuck].slice(0, 10).map(({ message }) => message.messageId);
       const advice = "make them obey job.signal, or use the option processes, which ends them";
@@ -260,30 +283,30 @@ export class Worker {
     const slots = Math.min(capacity - busy, maxJobs - this.#begunJobs);
     const idleLeftMs = isIdle ? this.#idleSince + maxIdleMs - now : maxIdleMs;
     const waitMsMax = Math.max(Math.ceil(idleLeftMs), IDLE_WAIT_MS_MIN);
-    for (let turn; (turn = this.#turns.begin(slots, now));) {
-      this.#receive(turn, Math.min(turn.waitMs, waitMsMax)).catch(this.#fail);
+    for (let receive; (receive = this.#receives.begin(slots, now));) {
+      this.#receive(receive, Math.min(receive.waitMs, waitMsMax)).catch(this.#fail);
     }
   }
 
-  async #receive(turn: Turn, waitMs: number): Promise<void> {
-    const source = this.#sources[turn.index] as Source;
-    const { queue } = source;
+  async #receive(receive: Receive<Session>, waitMs: number): Promise<void> {
+    const { session, max } = receive;
+    const { connection } = session.first;
     const { signal } = this.#end;
-    const session = this.#sessions[turn.index]?.name;
-    const request = { max: turn.max, waitMs, session, attemptId: randomId() };
+    const request = { max, waitMs, attemptId: randomId() };
     const earlierAck = this.#lastAck;
-    const messages = await queue.connection.repeat(() => queue.receive(request, signal), signal);
+    const messages = await connection.repeat(() => session.receive(request, signal), signal);
     // A new job may block or kill the process, and must not take a finished one with it.
     if (earlierAck && this.#unsettled > 0) await atMost(REPORT_WAIT_MS, earlierAck);
-    this.#turns.end(turn, messages.length, performance.now());
-    for (const message of messages) void this.#process(source, message);
+    this.#receives.end(receive, messages.length, performance.now());
+    for (const message of messages) void this.#process(session, message);
     this.#plan();
   }
 
-  async #process(source: Source, message: wire.Received): Promise<void> {
+  async #process(session: Session, message: wire.Received): Promise<void> {
+    const source = session.sources.get(message.topic) as Source;
     // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
     const attempt = this.#state === "working" ? this.#runner?.accept(source, message) : undefined;
-    const job: RunningJob = { queue: source.queue, message, attempt, timer: undefined };
+    const job: RunningJob = { session, source, message, attempt, timer: undefined };
     this.#running.add(job);
     if (attempt) this.#begunJobs++;
     try {
@@ -299,7 +322,7 @@ export class Worker {
     if (job.timer) {
       clearTimeout(job.timer);
       this.#hung.delete(job);
-      this.#stuck.delete(job);
+      if (this.#stuck.delete(job)) this.#showStuck();
     }
     if (this.config.maxIdleMs < Infinity) this.#idleSince = performance.now();
     this.#plan();

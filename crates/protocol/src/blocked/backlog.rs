@@ -227,8 +227,8 @@ impl Backlog {
     #[must_use]
     pub fn free_slots(&self) -> Option<u64> {
         let mut free: u64 = 0;
-        for member in self.connected() {
-            free = free.saturating_add(u64::from(member.slots?).saturating_sub(member.leases));
+        for (id, member) in self.members.iter().filter(|(_, member)| member.is_connected) {
+            free = free.saturating_add(self.free_slots_of(*id, member)?);
         }
         Some(free)
     }

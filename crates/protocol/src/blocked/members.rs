@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, MemberLoad};
 use super::reasons::Blocked;
-use crate::internal::members::MemberState;
+use crate::internal::members::{MemberState, SlotShare};
 
 /// The jobs that a member asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,10 @@ pub struct MemberInterest {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<MemberState>,
+    /// Present if some of its slots are stuck, or serve other groups.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<SlotShare>,
 }
 
 impl MemberInterest {
@@ -97,6 +101,13 @@ impl Backlog {
         self.topics = topics;
     }
 
+    /// Returns a member's free slots, or `None` if it is unlimited.
+    pub(super) fn free_slots_of(&self, id: u64, member: &MemberLoad) -> Option<u64> {
+        let share = self.interests.get(&id).and_then(|interest| interest.share);
+        let usable = member.slots?.min(share.map_or(u32::MAX, |share| share.left));
+        Some(u64::from(usable).saturating_sub(member.leases))
+    }
+
     /// Sums the connected members that read a topic, or all of them.
     fn capacity(&self, topic: Option<&str>) -> Capacity {
         let mut sum = Capacity::default();
@@ -108,10 +119,7 @@ impl Backlog {
             {
                 continue;
             }
-            let free = match member.slots {
-                Some(slots) => u64::from(slots).saturating_sub(member.leases),
-                None => u64::MAX,
-            };
+            let free = self.free_slots_of(*id, member).unwrap_or(u64::MAX);
             sum.members += 1;
             sum.slots = sum.slots.saturating_add(member.slots.unwrap_or(0));
             match interest.map_or(MemberState::Receiving, MemberInterest::state) {
@@ -136,6 +144,7 @@ pub(super) fn merge_interests(parts: &[Backlog]) -> BTreeMap<u64, MemberInterest
         sum.topics.extend(interest.topics.iter().cloned());
         sum.is_receiving |= interest.is_receiving;
         sum.state = sum.state.into_iter().chain(interest.state).min();
+        sum.share = sum.share.into_iter().chain(interest.share).min();
     }
     for part in parts {
         for (id, member) in &part.members {

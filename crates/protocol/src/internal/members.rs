@@ -48,6 +48,19 @@ pub enum MemberState {
     NotReceiving,
 }
 
+/// The part of a worker's concurrency that one group cannot use at present.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SlotShare {
+    /// The slots that are left for the group, including those of its running jobs. This field
+    /// comes first, so that the least of two shares is the one that knows of more taken slots.
+    pub left: u32,
+    /// The slots of functions that have ignored their stop.
+    pub stuck: u32,
+    /// The slots of the jobs of the worker's other queues.
+    pub elsewhere: u32,
+}
+
 /// One client in one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -70,6 +83,9 @@ pub struct MemberReport {
     /// Whether it has more than one job. Stated only if there are several brokers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_several_jobs: bool,
+    /// Present if some of its slots are stuck, or serve other groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<SlotShare>,
     /// Its state.
     pub state: MemberState,
 }

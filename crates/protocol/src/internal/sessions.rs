@@ -20,6 +20,19 @@ pub fn is_session(client: &str) -> bool {
     parts.nth(1) != Some("http") && parts.next() == Some("session")
 }
 
+/// A worker with several queues has a session for each: `HOST@RANDOM`, this mark, and the queue.
+pub const QUEUE_MARK: char = '+';
+
+/// Returns the part of a client id that all sessions of one worker have in common.
+#[must_use]
+pub fn worker_of(client: &str) -> &str {
+    let is_in_name = |worker: &str| worker.matches('@').count() == 1;
+    match client.split_once(QUEUE_MARK) {
+        Some((worker, _)) if is_in_name(worker) && is_session(client) => worker,
+        _ => client,
+    }
+}
+
 /// Hashes an attempt id; 0 stands for none. Collisions within one client are negligible.
 #[must_use]
 #[inline]

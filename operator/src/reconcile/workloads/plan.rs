@@ -297,6 +297,19 @@ mod tests {
     }
 
     #[test]
+    fn the_queues_of_one_worker_share_its_slots() {
+        let client = || GroupClient { leases: 1, slots: Some(4), ..GroupClient::default() };
+        let mut sample = Sample::default();
+        for id in ["a@1+videos@session", "a@1+mails@session", "a@2@session"] {
+            let clients = [(id.to_owned(), client())].into();
+            sample.add(GroupDetail { clients, ..Default::default() });
+        }
+        let workers = [worker("a", &[])];
+        let load = super::super::residents::Residents::of(&workers, &sample).load(&workers[0]);
+        assert_eq!((load.jobs, load.slots), (3, 8));
+    }
+
+    #[test]
     fn a_young_job_keeps_a_worker_busy_but_does_not_make_it_so() {
         let (young, old) = (sample("x", "", "", 999), sample("x", "", "", 1_000));
         assert!(young.busy(&BTreeSet::new()).is_empty());

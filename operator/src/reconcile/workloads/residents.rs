@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use waybill_protocol::internal::sessions::worker_of;
 use waybill_protocol::remoting::DrainList;
 
 use super::plan::{Load, Sample, Worker};
@@ -49,8 +50,9 @@ impl Residents {
             let sum = all.pods.entry(pod.to_owned()).or_default();
             sum.jobs = sum.jobs.saturating_add(load.jobs);
             sum.is_connected |= load.is_connected;
-            // A client is listed twice if only some brokers know its address.
-            if counted.insert(&client.id) {
+            // A client is listed twice if only some brokers know its address, and a worker with
+            // several queues has a client for each, all with the same slots.
+            if counted.insert(worker_of(&client.id)) {
                 sum.slots = sum.slots.saturating_add(load.slots);
             }
         }

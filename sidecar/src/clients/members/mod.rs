@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use waybill_ops::clock::Clock;
-use waybill_protocol::internal::members::MemberList;
+use waybill_protocol::internal::members::{MemberList, SlotShare};
 
 pub use self::table::SlotUsage;
 pub(crate) use self::table::{ClientKind, MemberTerms};
@@ -44,6 +44,11 @@ impl Members {
     /// Keeps a stateless client in its group while it is too busy to receive.
     pub(crate) fn record_call(&self, client: &str, group: &str) {
         self.table.lock().record_call(self.clock.steady_ms(), client, group);
+    }
+
+    /// Records the part of a member's slots that its group cannot use.
+    pub(crate) fn set_share(&self, client: &str, group: &str, share: Option<SlotShare>) {
+        self.table.lock().set_share(client, group, share);
     }
 
     /// Counts a member as receiving until the guard is dropped.

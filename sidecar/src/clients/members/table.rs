@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use waybill_protocol::internal::members::{
-    MEMBERS_MAX, MemberList, MemberReport, MemberState, TOPICS_MAX,
+    MEMBERS_MAX, MemberList, MemberReport, MemberState, SlotShare, TOPICS_MAX,
 };
 use waybill_protocol::remoting::Slots;
 
@@ -73,6 +73,7 @@ pub(super) struct Member {
     /// Grows to one more than [`TOPICS_MAX`].
     topics: Vec<String>,
     slots: Slots,
+    share: Option<SlotShare>,
     /// Its open receives, and those of them that wait because of a suspect.
     pub(super) receives: usize,
     pub(super) beside_suspect: usize,
@@ -127,6 +128,7 @@ impl Member {
             is_auto: self.slots == Slots::Auto,
             is_remoting: matches!(kind, ClientKind::Remoting(_)),
             has_several_jobs,
+            share: self.share,
             state,
         }
     }
@@ -251,6 +253,17 @@ impl MemberTable {
         let number = self.clients.get(client).and_then(|known| known.members.get(group));
         if let Some(member) = number.and_then(|number| self.members.get_mut(number)) {
             member.called_ms = now_ms;
+        }
+    }
+
+    /// Records the part of a member's slots that its group cannot use.
+    pub(super) fn set_share(&mut self, client: &str, group: &str, share: Option<SlotShare>) {
+        let number = self.clients.get(client).and_then(|known| known.members.get(group)).copied();
+        if let Some(number) = number
+            && self.members.get(&number).is_some_and(|member| member.share != share)
+            && let Some(member) = self.member(number)
+        {
+            member.share = share;
         }
     }
 

@@ -28,7 +28,7 @@ pub use self::messages::{
 };
 pub use self::queues::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
 pub use self::read::{ReadAnswer, ReadMessage};
-pub use self::sessions::OpenSession;
+pub use self::sessions::{CloseQueues, OpenSession, ReceiveFromQueues};
 
 /// The body of every answer whose status is not 200.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,7 @@
 //! - `poll`: the one loop that waits, under one deadline
 //! - `routed`, `relayed`: the brokers in that loop, chosen by the sidecar or named by the client
 //! - `by_age`: the order of brokers for receives that take no turns
+//! - `rival`: receives of several queues for the same slots
 //! - `memory`, `sorter`, `delivery`: from the broker's answer to the client
 
 mod by_age;
@@ -11,6 +12,7 @@ mod delivery;
 mod memory;
 mod poll;
 mod relayed;
+mod rival;
 mod routed;
 mod sorter;
 mod terms;
@@ -28,6 +30,8 @@ pub(super) use self::by_age::BacklogTable;
 pub use self::delivery::Delivery;
 use self::poll::{Deadline, LongPoll};
 pub(crate) use self::relayed::{PopRelay, RelayTerms, RelayedReceive};
+pub use self::rival::Rival;
+pub(super) use self::rival::Rivals;
 use self::routed::RoutedSource;
 use self::sorter::MessageSorter;
 pub use self::terms::LeaseSource;
@@ -36,6 +40,7 @@ pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Problem, Subscription, WaitPermit, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, FilterKind, PopRequest, PopResult, PopStatus};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
+use crate::config::Config;
 use crate::limits;
 use crate::slots::{Demand, Intake, hash, stated};
 
@@ -81,6 +86,8 @@ pub struct Receive {
     pub runs_past_failures: bool,
     /// What the consumer does with the messages.
     pub intake: Intake,
+    /// Present if the receives of other queues ask for the same slots.
+    pub rival: Option<Arc<Rival>>,
 }
 
 impl Receive {
@@ -102,6 +109,7 @@ impl Receive {
             discards_while_stopping: false,
             runs_past_failures: false,
             intake: Intake::Pool,
+            rival: None,
         }
     }
 }
@@ -150,10 +158,7 @@ impl Messaging {
         let config = self.config.get();
         receive.lease.validate(&config)?;
         let attempt_id = rules::attempt_id(receive.attempt_id)?;
-        let longest_ms = config
-            .grpc_client_consumer_max_long_polling_timeout_ms
-            .max(config.grpc_client_consumer_min_long_polling_timeout_ms);
-        let poll_ms = receive.wait_ms.min(longest_ms).max(0);
+        let poll_ms = poll_ms(receive.wait_ms, &config);
         let wait = Duration::from_millis(poll_ms.unsigned_abs());
         // Clients give up soon after a long wait, which leaves time for a slow disk by itself.
         let mut extra_wait = self.messages.extra_wait().saturating_sub(wait);
@@ -209,6 +214,7 @@ impl Messaging {
         let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
         let mut source =
             RoutedSource::new(self, &pop, terms.lease, receive.anywhere, profile.concurrency);
+        poll.rival = receive.rival.as_deref();
         let needs = permissions::consuming(&pop.topic, &pop.group);
         let mut memory = None;
         // A cancelled pop releases any messages it gets.
@@ -234,6 +240,7 @@ impl Messaging {
                 charging.await
             } => answer,
         };
+        let right = source.pop_right.take();
         drop(source);
         drop(call);
         let mut popped = self.check_answer(caller, answer, deadline).await?;
@@ -255,7 +262,7 @@ impl Messaging {
             },
             end: deadline.end,
         };
-        let mut delivery = sorter.sort(popped, poll.slots, alive, member).await;
+        let mut delivery = sorter.sort(popped, poll.slots, alive, member, right).await;
         if let Ok(delivery) = &mut delivery {
             delivery._memory = memory;
         }
@@ -381,6 +388,14 @@ impl Messaging {
         }
         Err(problem)
     }
+}
+
+/// Cuts a wait to the longest poll that the configuration allows.
+pub(super) fn poll_ms(wait_ms: i64, config: &Config) -> i64 {
+    let longest_ms = config
+        .grpc_client_consumer_max_long_polling_timeout_ms
+        .max(config.grpc_client_consumer_min_long_polling_timeout_ms);
+    wait_ms.min(longest_ms).max(0)
 }
 
 fn demand(

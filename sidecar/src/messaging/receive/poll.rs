@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::{GroupLimits, LoadQuery};
 
+use super::rival::Rival;
 use crate::backend::receive::permit::PopPermit;
 use crate::backend::{BackendError, MessageService};
 use crate::receipts::Holder;
@@ -103,6 +104,8 @@ pub(super) struct LongPoll<'a> {
     pub(super) slots: Option<SlotPoll>,
     /// Each pop follows a look at all brokers.
     pub(super) takes_turns: bool,
+    /// Present if the receives of other queues ask for the same slots.
+    pub(super) rival: Option<&'a Rival>,
     /// Its latest wait for a turn has ended without one.
     has_waited: bool,
 }
@@ -119,13 +122,22 @@ impl<'a> LongPoll<'a> {
             Slots::Unlimited => None,
             Slots::Auto | Slots::Exact(_) => Some(service.slots().open(holder, demand)),
         };
-        Self { service, deadline, limits, demand, slots, takes_turns: false, has_waited: false }
+        Self {
+            service,
+            deadline,
+            limits,
+            demand,
+            slots,
+            takes_turns: false,
+            rival: None,
+            has_waited: false,
+        }
     }
 
     /// Returns whether a pop that waited at one broker could keep a turn, or slots, from the
     /// messages of others. Under `auto`, the sources divide them instead.
     pub(super) fn is_contended(&self) -> bool {
-        self.takes_turns || matches!(self.demand.slots, Slots::Exact(_))
+        self.takes_turns || self.rival.is_some() || matches!(self.demand.slots, Slots::Exact(_))
     }
 
     /// Returns whether the receive waits to its end while brokers fail. Turns that a number of
@@ -161,6 +173,7 @@ impl<'a> LongPoll<'a> {
                 grant = slots.reserve();
                 if grant.is_none() {
                     source.stop_watching();
+                    self.rest();
                     let Deadline { end, count_end, .. } = self.deadline;
                     grant = slots.wait(end, count_end, |due| source.recount(due)).await;
                 }
@@ -189,6 +202,7 @@ impl<'a> LongPoll<'a> {
                     if self.is_contended() {
                         self.free_reservation();
                     }
+                    self.rest();
                     if !Box::pin(source.watch(self)).await? {
                         return Ok(None);
                     }
@@ -227,6 +241,13 @@ impl<'a> LongPoll<'a> {
     /// Returns whether a later count of the consumer's leases has replaced that of the reservation.
     fn is_outbid(&self) -> bool {
         self.slots.as_ref().is_some_and(SlotPoll::is_outdated)
+    }
+
+    /// Lets the rivals go ahead, because this receive is about to wait.
+    pub(super) fn rest(&self) {
+        if let Some(rival) = self.rival {
+            rival.rest();
+        }
     }
 
     pub(super) fn free_reservation(&self) {

@@ -17,6 +17,7 @@ use waybill_schedule::{Shortfall, Step};
 use super::by_age::AgeOrder;
 use super::delivery::LeaseTerms;
 use super::poll::{LongPoll, PollStep, PopSource};
+use super::rival::PopRight;
 use crate::backend::receive::{permit::PopPermit, watch::RETRY};
 use crate::backend::routes::TopicRoute;
 use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
@@ -47,6 +48,8 @@ pub(super) struct RoutedSource<'a> {
     ages: Option<AgeOrder<'a>>,
     search: Option<Box<BrokerSearch>>,
     refusal_pause: Duration,
+    /// Present once a receive with rivals has found messages.
+    pub(super) pop_right: Option<PopRight>,
 }
 
 impl<'a> RoutedSource<'a> {
@@ -66,6 +69,7 @@ impl<'a> RoutedSource<'a> {
             ages: None,
             search: None,
             refusal_pause: REFUSAL_PAUSE.0,
+            pop_right: None,
         }
     }
 
@@ -73,7 +77,7 @@ impl<'a> RoutedSource<'a> {
         match route.readable_brokers() {
             // The pop reports that.
             [] => true,
-            [_] if !poll.takes_turns && !route.is_partial => {
+            [_] if !poll.takes_turns && !route.is_partial && poll.rival.is_none() => {
                 !poll.is_contended() || !self.has_several_sources(poll)
             }
             _ => false,
@@ -167,6 +171,8 @@ impl PopSource for RoutedSource<'_> {
     }
 
     async fn next_step(&mut self, poll: &LongPoll<'_>) -> Result<PollStep, BackendError> {
+        // The messages of the last pop, if it had any, were released for lack of memory.
+        self.pop_right = None;
         if !self.anywhere && !poll.is_contended() {
             return Ok(PollStep::PopWaiting);
         }
@@ -206,6 +212,10 @@ impl PopSource for RoutedSource<'_> {
         let permitted = permit.as_ref().map_or(u32::MAX, |permit| permit.messages);
         let request = self.reduced(poll.max_messages(grant).min(permitted), 0, grant);
         let Some(search) = &mut self.search else { return Ok(None) };
+        let mut right = None;
+        if let Some(rival) = poll.rival {
+            right = rival.wait_for_right().await;
+        }
         let answer = match permit {
             Some(permit) => search.pop_by_plan(poll, &request, permit).await?,
             None => match search.pop_chosen(&request, self.ages).await? {
@@ -216,8 +226,13 @@ impl PopSource for RoutedSource<'_> {
             },
         };
         if answer.as_ref().is_none_or(|popped| popped.status != PopStatus::Draining) {
+            if answer.is_some() {
+                self.pop_right = right;
+            }
             return Ok(answer);
         }
+        drop(right);
+        poll.rest();
         // A failing worker's pause may end long before this receive, and no broker announces that.
         self.stop_watching();
         poll.free_reservation();
@@ -291,10 +306,10 @@ impl BrokerSearch {
             let may_hang = || poll.is_contended() && self.receiver.has_failed(broker);
             // An announcement that is under way would come too late for a receive without a wait.
             let cannot_wait = || request.poll_ms == 0 && !self.receiver.has_failed(broker);
-            is_first_round
-                && (poll.takes_turns
-                    || (request.attempt_id.is_some() && !may_hang())
-                    || cannot_wait())
+            // A worker with a hundred queues must not pay for a hundred pops with each job.
+            let trusts_watch = poll.rival.is_some_and(|rival| !rival.is_repeat);
+            let is_due = poll.takes_turns || (request.attempt_id.is_some() && !may_hang());
+            is_first_round && ((is_due && !trusts_watch) || cannot_wait())
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));

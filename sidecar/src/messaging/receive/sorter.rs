@@ -6,6 +6,7 @@ use std::time::Duration;
 use waybill_protocol::message::properties;
 
 use super::delivery::{Delivery, LeaseTerms};
+use super::rival::PopRight;
 use crate::backend::{ForwardRequest, LeaseRef, PopRequest, PopResult, PoppedMessage};
 use crate::clients::{OpenReceive, WaitingCall, WrittenMessage};
 use crate::messaging::{Messaging, Problem, rules};
@@ -35,6 +36,7 @@ impl MessageSorter<'_> {
         slots: Option<SlotPoll>,
         alive: WaitingCall,
         mut member: OpenReceive<'_>,
+        right: Option<PopRight>,
     ) -> Result<Delivery, Problem> {
         let (messages, rejected) = self.split(result.messages);
         if !rejected.is_empty() {
@@ -61,6 +63,10 @@ impl MessageSorter<'_> {
                 if messages.len() < self.watched_batch {
                     self.watch(&messages);
                 }
+                // The slots are taken, so no rival may pop any more.
+                if let Some(right) = right {
+                    right.forget();
+                }
                 return Ok(Delivery::new(
                     self.context,
                     self.pop,
@@ -75,6 +81,7 @@ impl MessageSorter<'_> {
                 self.context.metrics.undelivered(messages.len());
                 self.context.receipts.release_undelivered(holder, self.lease.rule, handles);
                 member.wait_beside_suspect();
+                drop(right);
                 self.wait_for_admission(offer).await;
             }
         }

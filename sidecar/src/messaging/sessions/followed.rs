@@ -11,6 +11,8 @@ use waybill_protocol::internal::sessions::{KnownSession, SESSIONS_MAX, SessionQu
 use waybill_protocol::remoting::JsonBody as _;
 
 use super::missed::MissedAnswers;
+use super::queues::QueueTurn;
+use super::shares::{SessionShare, shares_of};
 use crate::limits;
 use crate::messaging::{Problem, Profile};
 
@@ -20,7 +22,7 @@ pub(super) struct BrokerNews {
     pub(super) version: u64,
     pub(super) concurrency: Option<u16>,
     pub(super) is_connected: bool,
-    pub(super) has_jobs: bool,
+    pub(super) leases: usize,
     pub(super) has_suspects: bool,
     pub(super) is_unsupported: bool,
     pub(super) ends_at: Option<Instant>,
@@ -32,6 +34,8 @@ pub(super) struct SessionNews {
     pub(super) brokers: Vec<(String, BrokerNews)>,
     /// As a stream at this sidecar has stated it.
     pub(super) concurrency: Option<u16>,
+    /// Its stuck slots, from the time that a stream at this sidecar has stated some.
+    pub(super) stuck: Option<u16>,
     /// The number of clean stops, each of which ends the open streams.
     pub(super) closes: u64,
 }
@@ -43,6 +47,7 @@ pub(super) struct Session {
     /// Signals that the worker has stopped or is lost.
     pub(super) departed: Notify,
     pub(super) missed: Mutex<MissedAnswers>,
+    pub(super) turn: Mutex<QueueTurn>,
 }
 
 impl Session {
@@ -92,6 +97,7 @@ pub(super) struct Round {
     pub(super) queries: Vec<(String, Vec<Bytes>)>,
     /// The groups of the sessions that have jobs.
     pub(super) busy_groups: BTreeSet<Arc<str>>,
+    pub(super) shares: Vec<SessionShare>,
 }
 
 impl Round {
@@ -103,7 +109,7 @@ impl Round {
                 news.brokers.retain(|(name, _)| brokers.contains(name));
                 false
             });
-            if session.has_broker(|it| it.has_jobs) {
+            if session.has_broker(|news| news.leases > 0) {
                 round.busy_groups.insert(Arc::clone(&session.group));
             }
         }
@@ -111,6 +117,7 @@ impl Round {
             let queries = sessions.chunks(SESSIONS_MAX).map(|some| query(broker, some));
             round.queries.push((broker.clone(), queries.collect()));
         }
+        round.shares = shares_of(sessions);
         round
     }
 }
@@ -154,6 +161,7 @@ impl FollowedSessions {
             news,
             departed,
             missed: Mutex::default(),
+            turn: Mutex::default(),
         });
         let entry = Entry { session: Arc::clone(&session), used_at: Instant::now() };
         entries.insert(Arc::clone(&session.client), entry);
@@ -176,6 +184,13 @@ impl FollowedSessions {
             std::mem::replace(&mut news.concurrency, concurrency) != concurrency
         };
         if session.news.send_if_modified(change) {
+            self.round.lock().take();
+        }
+    }
+
+    pub(super) fn set_stuck(&self, session: &Session, stuck: u16) {
+        if session.news.borrow().stuck.unwrap_or(0) != stuck {
+            session.news.send_modify(|news| news.stuck = Some(stuck));
             self.round.lock().take();
         }
     }

@@ -13,6 +13,8 @@ use waybill_protocol::internal::sessions::SessionLease;
 /// Bounds on the receives that are remembered for a broker that is away.
 const RECEIVES_MAX: usize = 1_024;
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+/// A worker repeats a receive at once, so it is among the latest.
+const LATEST_RECEIVES: usize = 64;
 /// Covers the rounding of a lease's age.
 const ROUNDING_MS: i64 = 2;
 
@@ -50,6 +52,13 @@ pub(super) struct MissedAnswers {
 }
 
 impl MissedAnswers {
+    /// Returns whether a receive is known to have got jobs before.
+    pub(super) fn has_delivered(&self, attempt: u32) -> bool {
+        let mut latest = self.receives.iter().take(LATEST_RECEIVES);
+        self.leases.iter().any(|lease| lease.attempt == attempt)
+            || latest.any(|receive| receive.attempt == attempt && receive.pop_time.is_some())
+    }
+
     pub(super) fn add_receive(&mut self, receive: EndedReceive) -> Vec<KnownLease> {
         let recent = self.receives.partition_point(|it| receive.began - it.began < REMEMBERED_FOR);
         self.receives.truncate(recent.min(RECEIVES_MAX - 1));

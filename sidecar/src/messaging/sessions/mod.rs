@@ -6,10 +6,14 @@
 //! - `followed`: those sessions, and what brokers have said of them
 //! - `sync`: the questions to brokers
 //! - `missed`: the jobs of lost answers
+//! - `queues`: one receive for a worker with several queues, which has a session for each
+//! - `shares`: the slots that such a worker has left for each queue
 //! - `stream`: the events for the worker
 
 mod followed;
 mod missed;
+mod queues;
+mod shares;
 mod stream;
 mod sync;
 
@@ -22,6 +26,7 @@ use waybill_protocol::remoting::ConfirmedDeliveries;
 pub(super) use self::followed::FollowedSessions;
 use self::followed::Session;
 use self::missed::{EndedReceive, KnownLease};
+pub(crate) use self::queues::SessionQueue;
 pub(crate) use self::stream::{SessionEvent, SessionStream, delivery_name};
 use super::{Caller, Delivery, Messaging, Problem, Receive, ReceivePermit, permissions, rules};
 use crate::backend::BackendError;
@@ -64,9 +69,6 @@ impl Messaging {
             delivery = self.receive(caller, permit, receive) => delivery,
         };
         // After any other error, the worker repeats the receive once more.
-        let is_empty = |it: &Problem| {
-            it.is_pause() || matches!(it, Problem::NoNewMessage | Problem::NoMatchingMessage)
-        };
         if attempt != 0 && delivery.as_ref().err().is_none_or(is_empty) {
             let first = delivery.as_ref().ok().and_then(|it| it.unwritten().first());
             let pop_time = first.map(|it| it.handle.pop_time);
@@ -106,4 +108,9 @@ impl Messaging {
             || BackendError::Unavailable("a broker may still have jobs of the session".into());
         is_complete.then_some(()).ok_or_else(|| rest().into())
     }
+}
+
+/// Returns whether a receive has ended without a job, and without a failure.
+fn is_empty(problem: &Problem) -> bool {
+    problem.is_pause() || matches!(problem, Problem::NoNewMessage | Problem::NoMatchingMessage)
 }

@@ -18,7 +18,7 @@ use crate::messaging::{Caller, Messaging, Problem, permissions};
 const ENDING_SLACK: Duration = Duration::from_secs(3);
 
 pub(crate) enum SessionEvent {
-    /// The worker must stop the job that it got under this [`delivery_name`].
+    /// The worker must stop a job of this broker.
     Stop(String, StoppedJob),
     /// The worker's pod is killed after this time.
     Ending(Duration),
@@ -57,6 +57,7 @@ impl Messaging {
         caller: Caller,
         group: &str,
         concurrency: Option<u16>,
+        stuck: u16,
         length: Duration,
     ) -> Result<SessionStream, Problem> {
         self.admit_stream(&caller)?;
@@ -68,6 +69,7 @@ impl Messaging {
             return Err(BackendError::NotSupported.into());
         }
         self.followed.set_concurrency(&session, concurrency);
+        self.followed.set_stuck(&session, stuck);
         let registered =
             self.sessions.open_stream(&caller.client_id, session.profile(), &caller.link);
         registered.map_err(|_full| Problem::TooManyClients)?;
@@ -114,7 +116,7 @@ impl SessionStream {
             for job in &from_broker.stops {
                 let name = delivery_name(broker, &job.topic, job.delivery);
                 if !sent.contains(&name) {
-                    events.push(SessionEvent::Stop(name.clone(), job.clone()));
+                    events.push(SessionEvent::Stop(broker.clone(), job.clone()));
                 }
                 self.sent_stops.insert(name);
             }

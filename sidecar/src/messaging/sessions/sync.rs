@@ -13,6 +13,7 @@ use waybill_protocol::internal::sessions::{SessionQuery, SessionState};
 use waybill_protocol::remoting::JsonBody as _;
 
 use super::followed::{BrokerNews, Session, query};
+use super::shares::SessionShare;
 use crate::backend::BackendError;
 use crate::limits;
 use crate::messaging::Messaging;
@@ -37,6 +38,9 @@ impl Messaging {
             // A busy worker makes no receive that would refresh its group's job timeout.
             for group in &round.busy_groups {
                 let _refreshing = self.messages.group_config(group, None).now_or_never();
+            }
+            for SessionShare { client, group, share } in &round.shares {
+                self.sessions.members().set_share(client, group, *share);
             }
             rounds.retain(|_, round| !round.is_finished());
             for (broker, queries) in &round.queries {
@@ -110,7 +114,7 @@ impl Messaging {
                 version,
                 concurrency,
                 is_connected,
-                has_jobs: !leases.is_empty(),
+                leases: leases.len(),
                 has_suspects,
                 is_unsupported,
                 ends_at,

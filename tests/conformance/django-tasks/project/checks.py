@@ -216,6 +216,14 @@ class Workers(TransactionTestCase):
         Path("stop").touch()
         self.assertEqual((worker.wait(), ended(long).status, long.attempts), (0, "SUCCESSFUL", 1))
 
+    def test_a_child_process_can_crash_without_its_worker(self):
+        pod = {"backend": "any", "queue_name": "children"}
+        worker = self.start("children", "--backend=any", "--processes=1", "--max-jobs=2")
+        crashed = misbehave.using(**pod).enqueue("crash")
+        until(lambda: misbehave.using(**pod).get_result(crashed.id).errors)
+        self.assertEqual(ended(count.using(**pod).enqueue()).return_value, 0)
+        self.assertEqual(worker.wait(settings.LIMIT_S), 0)
+
     def test_a_pod_needs_only_its_variables_and_logs_tracebacks(self):
         pod = {"backend": "any", "queue_name": "pod"}
         with Path("pod.log").open("w") as log:

@@ -111,9 +111,16 @@ fn workers(members: &Members, backlog: &Backlog) -> String {
         return "no worker is connected".to_owned();
     }
     let rows = members.by_id.iter().take(WORKERS_SHOWN).map(|(id, worker)| {
+        let share = crate::monitor::slot_share(backlog, id);
         let state = match backlog.failing.get(id) {
             _ if !worker.is_connected => "disconnected".to_owned(),
+            _ if share.stuck > 0 => {
+                format!("{} of {} slots stuck", share.stuck, worker.slots_text())
+            }
             Some(jobs) => format!("failed {jobs} jobs in a row"),
+            None if share.elsewhere > 0 => {
+                format!("connected, {} running in other queues", share.elsewhere)
+            }
             None => "connected".to_owned(),
         };
         [id.clone(), worker.jobs.to_string(), worker.slots_text(), worker.oldest_text(), state]

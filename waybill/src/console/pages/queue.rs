@@ -62,13 +62,19 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
 fn workers(view: &GroupView) -> Markup {
     let rows = html! {
         @for (id, worker) in &view.members.by_id {
+            @let share = crate::monitor::slot_share(&view.backlog, id);
             tr {
                 td.name { (client_link(id)) }
-                td data-label="Running" { (exact(worker.jobs)) }
+                td data-label="Running" {
+                    (exact(worker.jobs))
+                    @if share.elsewhere > 0 { ", and " (share.elsewhere) " in other queues" }
+                }
                 td data-label="Concurrency" { (worker.slots_text()) }
                 td data-label="State" {
                     @if !worker.is_connected {
                         span.badge.warn { "Left or lost" }
+                    } @else if share.stuck > 0 {
+                        span.badge.bad { (counted(u64::from(share.stuck), "slot")) " stuck" }
                     } @else if let Some(jobs) = view.backlog.failing.get(id) {
                         span.badge.bad { "Failed " (counted(u64::from(*jobs), "job")) " in a row" }
                     } @else {

@@ -69,6 +69,14 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
         "extendBatch" => (json!({ "entries": [extension] }), consumers),
         "openSession" => (json!({ "session": "a@1", "forMs": 1_000 }), "no-group"),
         "closeSession" => (json!({}), "no-group"),
+        // The queue `g` has the group `g`, and a topic that only some users may see.
+        "openQueuesSession" => {
+            (json!({ "session": "a@1", "queues": ["g"], "forMs": 1_000 }), "no-group")
+        }
+        "closeQueuesSession" => (json!({ "queues": ["g"] }), "no-group"),
+        "receiveFromQueues" => {
+            (json!({ "queues": ["g"], "waitMs": 0 }), "no-topic no-pub no-sub no-group no-letters")
+        }
         "status" | "statusByKey" => (json!({}), "no-topic"),
         _ => panic!("the call {name} has no row"),
     }
@@ -133,6 +141,10 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
                 rejected.split(' ').any(|it| it == user).then_some("FORBIDDEN")
             };
             let expected = expected.or(name.ends_with("Queue").then_some("NOT_A_JOB_QUEUE"));
+            let expected = match name {
+                "receiveFromQueues" => expected.or(Some("TOPIC_NOT_FOUND")),
+                _ => expected,
+            };
             let entry = answer.pointer("/results/0").unwrap_or(&answer);
             assert_eq!(entry["error"]["code"].as_str(), expected, "{key}: {answer}");
             if name.starts_with("status") && expected.is_none() {

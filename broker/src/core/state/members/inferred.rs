@@ -82,6 +82,7 @@ impl PollHistory {
         Member {
             topics,
             slots: self.slots.and_then(|slots| slots.try_into().ok()),
+            share: None,
             state: if is_receiving { MemberState::Receiving } else { MemberState::NotReceiving },
             source: match is_recent(self.seen_ms) {
                 true => MemberSource::RecentPop,

@@ -8,7 +8,7 @@ mod reported;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use waybill_protocol::internal::members::MemberState;
+use waybill_protocol::internal::members::{MemberState, SlotShare};
 
 use self::inferred::InferredMembers;
 pub(in crate::core) use self::inferred::{MemberPoll, PollEvidence};
@@ -20,6 +20,7 @@ pub(in crate::core) struct Member {
     /// Empty if they are unknown or too many.
     pub(in crate::core) topics: BTreeSet<String>,
     pub(in crate::core) slots: Option<u32>,
+    pub(in crate::core) share: Option<SlotShare>,
     pub(in crate::core) state: MemberState,
     pub(in crate::core) source: MemberSource,
     /// The lease time of the last news of it.

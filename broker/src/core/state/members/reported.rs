@@ -126,11 +126,13 @@ impl ReportedMembers {
         for (sidecar, reports) in self.groups.get(group).into_iter().flatten() {
             let seen_ms = self.sidecars.get(sidecar).map_or(0, |sidecar| sidecar.heard_ms);
             for report in reports {
-                let &MemberReport { slots, state, is_auto, is_remoting, .. } = report;
+                let &MemberReport { slots, share, state, is_auto, is_remoting, .. } = report;
                 let source = MemberSource::Report { is_auto, is_remoting };
-                let first = Member { topics: BTreeSet::new(), slots, state, source, seen_ms };
+                let first =
+                    Member { topics: BTreeSet::new(), slots, share, state, source, seen_ms };
                 let member = members.entry(report.client.clone()).or_insert(first);
                 member.topics.extend(report.topics.iter().cloned());
+                member.share = member.share.into_iter().chain(share).min();
                 if state < member.state {
                     (member.slots, member.state, member.source) = (slots, state, source);
                 }

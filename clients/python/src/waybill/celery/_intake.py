@@ -144,7 +144,7 @@ class Lane(Worker):
         hand_over: Callable[[Lease], None] | None,
     ) -> None:
         concurrency = min(max(intake.limit(), 1), 65535)
-        self._channel, self._session = channel, Session(channel, new_name(), concurrency)
+        self._channel, self._session = channel, Session([channel], new_name(), concurrency)
         # The functions are Celery's, and the intake counts the slots, since their number changes.
         registry = Registry(client, channel.queue)
         self._feed = Feed(channel, registry, self._session, Slots(concurrency), Threads())
@@ -164,7 +164,7 @@ class Lane(Worker):
     async def get(self) -> Lease | None:
         if self._is_draining:
             raise self._error or Error("the session has ended; open another channel")
-        for message in await self._channel.receive(self._session.name, 1, 0):
+        for message in await self._session.receive(1, 0):
             self.slots += 1
             return self._lease(message)
         return None
@@ -209,7 +209,7 @@ class Lane(Worker):
 
     async def _take_ready(self, count: int) -> bool:
         self.slots += count
-        messages = await self._channel.receive(self._session.name, count, 0)
+        messages = await self._session.receive(count, 0)
         self._release(count - len(messages))
         for message in messages:
             self._lease(message)
@@ -217,13 +217,13 @@ class Lane(Worker):
 
     async def _poll(self, count: int, wait_s: float) -> None:
         """Reserves no slot, which would be idle while another queue has jobs."""
-        messages = await self._channel.receive(self._session.name, count, wait_s)
+        messages = await self._session.receive(count, wait_s)
         deadline = self.loop.time() + SLOT_WAIT_S
         for message in messages:
             if self._intake.free() > 0:
                 self.slots += 1
             elif self._is_draining or not await self._take_slot(deadline - self.loop.time()):
-                self._give_back(self._feed, message)
+                self._spawn(Attempt(Delivery(self._channel, message)).report(*RELEASE))
                 continue
             self._lease(message)
 

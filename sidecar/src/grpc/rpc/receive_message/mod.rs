@@ -100,6 +100,7 @@ async fn read(
         discards_while_stopping: is_published_python && kind == ClientType::PushConsumer,
         runs_past_failures: caller.go && kind == ClientType::PushConsumer,
         intake: caller.intake,
+        rival: None,
     };
     Ok((permit, receive))
 }

@@ -1,3 +1,4 @@
+import os
 import sys
 import time
 from pathlib import Path
@@ -43,6 +44,8 @@ def flaky(context, failures):
 def misbehave(how):
     if how == "exit":
         sys.exit(3)
+    if how == "crash":
+        os.abort()
     if how == "snooze":
         raise waybill.Snooze(3600)
     return {"nan": float("nan"), "object": object()}[how]

@@ -1,5 +1,6 @@
 """The worker for Django's tasks."""
 
+import json
 import logging
 import os
 from typing import Any
@@ -8,9 +9,12 @@ from django.conf import settings
 from django.core.management import BaseCommand, CommandError, CommandParser
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
-from waybill import Error, Queue, _work
+from waybill import Error, Queue, _command, _work
 from waybill.django import Backend, _tasks
 from waybill.django._runner import Runner
+
+# Tells a child process which queues to declare. Importing the module does that.
+ORDER_VARIABLE, CHILD_MODULE = "WAYBILL_DJANGO_WORKER", "waybill.django._child"
 
 
 class Command(BaseCommand):
@@ -23,6 +27,7 @@ class Command(BaseCommand):
         add("--concurrency", type=int, help="For each queue; by default WAYBILL_CONCURRENCY, or 1.")
         add("--drain-timeout", type=float, help="The seconds for finishing tasks after a signal.")
         add("--until-empty", action="store_true", help="Run the ready tasks on this thread; end.")
+        _command.add_options(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         try:
@@ -34,11 +39,12 @@ class Command(BaseCommand):
                     pass
             else:
                 log_tasks(options["verbosity"])
-                worker_options = _work.Options(
-                    concurrency=options["concurrency"],
-                    drain_timeout=options["drain_timeout"],
-                    shares_concurrency=False,
-                )
+                if options["processes"]:
+                    order = [options["backend"], names, options["verbosity"]]
+                    os.environ[ORDER_VARIABLE] = json.dumps(order)
+                # Processes and a number of jobs belong to the whole worker, not to a queue.
+                is_shared = bool(options["processes"] or options["max_jobs"])
+                worker_options = _command.read_options(options, (CHILD_MODULE,), is_shared)
                 _work.work([queue._registry for queue in queues], worker_options)
         except (Error, ValueError) as error:
             raise CommandError(error) from error
