@@ -39,6 +39,7 @@ mod run;
 mod scrape;
 mod scrape_jobs;
 mod scrape_lite;
+mod scrape_schedules;
 mod scrape_topics;
 pub mod server;
 pub mod takeover;

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::warn;
+use waybill_net::remoting::Transport;
 use waybill_ops::clock::{Clock, SystemClock};
 use waybill_ops::config::Validate;
 
@@ -76,6 +77,24 @@ impl Broker {
         Self::open_in(gate.clone(), gate.config, clock, adjust)
     }
 
+    /// Like [`Broker::open_with`], with its own way to the other brokers, as in a simulation.
+    ///
+    /// # Errors
+    /// See [`Broker::open`].
+    pub fn open_on_network(
+        config: BrokerConfig,
+        clock: Arc<dyn Clock>,
+        network: Arc<dyn Transport>,
+        adjust: impl FnOnce(&mut Options),
+    ) -> Result<Arc<Self>, BrokerError> {
+        let gate = Gate::load(config).map_err(unusable)?;
+        let mut broker = Self::new(gate.clone(), gate.config, clock, adjust)?;
+        broker.cluster = network;
+        let broker = Arc::new(broker);
+        scrape::register(&broker);
+        Ok(broker)
+    }
+
     /// Opens a log of the process that has this `gate`. A volume shares the gate's `config`.
     pub(crate) fn open_in(
         gate: Gate,
@@ -106,6 +125,7 @@ impl Broker {
                 self.deliver_delayed(),
                 self.end_last_attempts(),
                 self.expire_jobs(),
+                self.run_schedules(),
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),

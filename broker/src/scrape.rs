@@ -221,6 +221,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     let backlogs = broker.core().inspect.backlogs(None, broker);
     crate::scrape_jobs::encode_members(&backlogs, encoder)?;
     crate::scrape_jobs::encode_outcomes(broker, encoder)?;
+    crate::scrape_schedules::encode(broker, encoder)?;
     for (group, mut part) in backlogs {
         part.backlog.excuse_unused_rate();
         let labels = |topic| ByTopicAndGroup { topic, consumer_group: group.clone() };

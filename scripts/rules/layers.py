@@ -30,6 +30,7 @@ Homes = Mapping[str, tuple[str, ...]]
 CORE = ("crate", "core")
 CORE_ROWS: Rows = [
     ["manage"],
+    ["schedules"],
     ["inspect", "retention"],
     ["receive"],
     ["settle"],

@@ -6,6 +6,7 @@
 //! | Folder | Struct | Job |
 //! |---|---|---|
 //! | `manage` | [`Manager`] | an administrator's changes |
+//! | `schedules` | `Schedules` | the rows, times and jobs of schedules |
 //! | `inspect`, `retention` | [`Inspector`], [`Retainer`] | read-only views; truncation |
 //! | `receive` | [`Receiver`] | pops, notifications and pulls |
 //! | `settle` | [`Settler`] | ends and changes of leases |
@@ -26,6 +27,7 @@ pub(crate) mod manage;
 mod open;
 pub(crate) mod receive;
 pub mod retention;
+pub(crate) mod schedules;
 pub(crate) mod settle;
 pub mod state;
 pub(crate) mod workers;
@@ -104,4 +106,6 @@ pub struct Core {
     pub retention: Arc<Retainer>,
     /// Carries out an administrator's changes.
     pub manage: Arc<Manager>,
+    /// Has the schedules of job queues.
+    pub(crate) schedules: schedules::Schedules,
 }

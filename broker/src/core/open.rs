@@ -14,6 +14,7 @@ use super::manage::Manager;
 use super::manage::transfer::TRANSFER_HOLDER;
 use super::receive::Receiver;
 use super::retention::Retainer;
+use super::schedules::Schedules;
 use super::settle::Settler;
 use super::state::group_topic::GroupTopic;
 use super::state::workers::WorkerTable;
@@ -104,7 +105,8 @@ impl Core {
         let retention = Arc::new(Retainer::new(&state, &append, &settle));
         let manage =
             Arc::new(Manager::new(&state, &append, &settle, &receive, &inspect, &retention));
-        let core = Self { state, append, settle, receive, inspect, retention, manage };
+        let schedules = Schedules::load(&state)?;
+        let core = Self { state, append, settle, receive, inspect, retention, manage, schedules };
         core.retention.update_admission(None);
         core.adopt(rows);
         // A repair can save a setting and lose the row with the version.

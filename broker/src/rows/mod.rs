@@ -21,6 +21,7 @@ pub(crate) mod meta;
 pub(crate) mod note;
 pub(crate) mod offset;
 pub(crate) mod redriven;
+pub(crate) mod schedule;
 mod settings;
 pub(crate) mod stranded;
 pub mod topic;

@@ -25,6 +25,7 @@ mod rebalance;
 mod recall;
 mod reply;
 mod route;
+mod schedules;
 mod send;
 mod send_once;
 mod transaction;
@@ -173,6 +174,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => reply::reply(broker, peer, command).await,
         SEND_ONCE => send::send(broker, peer, command, send::SendFormat::Once).await,
         OPEN_JOB_QUEUE => job_queues::open(broker, command).await,
+        READ_SCHEDULES | CHANGE_SCHEDULES => schedules::serve(broker, command).await,
+        SHARE_SCHEDULES => schedules::answer_peer(broker, command).await,
         FIND_FIRST_SENDS => send_once::first_sends(broker, command).await,
         CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         POLLING_INFO => pop::polling_info(broker, command),

@@ -31,6 +31,7 @@ mod reconfigure;
 mod remoting;
 mod requests;
 mod retention;
+mod schedules;
 mod snoozed;
 mod support;
 mod tls;

@@ -16,6 +16,7 @@ pub mod offsets;
 mod pages;
 pub mod queues;
 mod request;
+pub mod schedules;
 pub mod search;
 pub mod status;
 pub mod topics;

@@ -10,7 +10,17 @@ pub(super) async fn record<T>(
     work: impl Future<Output = Result<T, Failure>>,
     is_action: impl FnOnce(&T) -> bool,
 ) -> Result<T, Failure> {
-    let entry = Entry::begin(describe(call));
+    record_as(call, &excerpt(&call.body), work, is_action).await
+}
+
+/// Like [`record`], with `detail` in place of a body that may contain a job.
+pub(super) async fn record_as<T>(
+    call: &Call<'_>,
+    detail: &str,
+    work: impl Future<Output = Result<T, Failure>>,
+    is_action: impl FnOnce(&T) -> bool,
+) -> Result<T, Failure> {
+    let entry = Entry::begin(describe(call, detail));
     let result = work.await;
     match &result {
         Ok(done) if is_action(done) => entry.end(Outcome::Ok),
@@ -24,7 +34,7 @@ pub(super) async fn record<T>(
     result
 }
 
-fn describe(call: &Call<'_>) -> Record {
+fn describe(call: &Call<'_>, detail: &str) -> Record {
     // Any peer can send a PROXY header, so its address never stands alone.
     let from = match (call.link.origin.address(), call.link.peer.map(|peer| peer.ip())) {
         (Some(socket), Some(named)) if socket != named => format!("{socket} for {named}"),
@@ -37,6 +47,6 @@ fn describe(call: &Call<'_>) -> Record {
         action: call.target.route.name.to_owned(),
         group: call.group().ok().filter(|name| !name.is_empty()),
         topic: call.topic().ok(),
-        detail: format!("{} {}", call.head.uri.path(), excerpt(&call.body)).trim_end().to_owned(),
+        detail: format!("{} {detail}", call.head.uri.path()).trim_end().to_owned(),
     }
 }

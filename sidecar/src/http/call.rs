@@ -94,6 +94,11 @@ impl Call<'_> {
         self.resolve(self.target.topic, ResourceKind::Topic)
     }
 
+    /// Returns a topic that the body names, in the namespace of the call.
+    pub(super) fn other_topic(&self, name: &str) -> Result<String, Failure> {
+        self.in_namespace(name.into(), ResourceKind::Topic)
+    }
+
     /// Returns the group under its name on the brokers.
     pub(super) fn group(&self) -> Result<String, Failure> {
         self.resolve(self.target.group, ResourceKind::Group)

@@ -22,6 +22,7 @@ mod queues;
 mod read;
 mod receive;
 mod routes;
+mod schedules;
 mod send;
 mod session_queues;
 mod sessions;
@@ -39,7 +40,7 @@ use self::call::Call;
 use self::errors::{Failure, Reply};
 use self::message_ids::MessageIds;
 pub use self::new_job::NewJob;
-use self::routes::{Operation, Target};
+use self::routes::{Operation, ScheduleCall, Target};
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
 use crate::messaging::Messaging;
@@ -137,6 +138,10 @@ impl Adapter {
             Operation::CloseSession => Box::pin(sessions::close(call)).await,
             Operation::OpenQueue => Box::pin(queues::open(call)).await,
             Operation::DescribeQueue => Box::pin(queues::describe(call)).await,
+            Operation::Schedule(kind @ (ScheduleCall::List | ScheduleCall::Get)) => {
+                Box::pin(memory::read(call, || schedules::answer(call, kind, &self.ids))).await
+            }
+            Operation::Schedule(kind) => Box::pin(schedules::answer(call, kind, &self.ids)).await,
             Operation::Document => Ok(errors::json(&openapi::document())),
         }
     }

@@ -4,21 +4,21 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::routes::{Operation, ROUTES, Route, ValueType};
+use super::routes::{Operation, ROUTES, Route, ScheduleCall, ValueType};
 use super::wire::{
-    Ack, ChangeAnswer, CloseQueues, CountsAnswer, Entries, ErrorAnswer, Extend, Job, JobChange,
-    JobIds, JobList, JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack, OpenSession,
-    OpenedQueue, Queue, QueueSettings, ReadAnswer, Recall, RecallAnswer, Receive, ReceiveAnswer,
-    ReceiveFromQueues, SendAnswer, SendAnswers,
+    self, Ack, ChangeAnswer, CloseQueues, CountsAnswer, Entries, ErrorAnswer, Extend, Job,
+    JobChange, JobIds, JobList, JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
+    OpenSession, OpenedQueue, Queue, QueueSettings, ReadAnswer, Recall, RecallAnswer, Receive,
+    ReceiveAnswer, ReceiveFromQueues, SendAnswer, SendAnswers,
 };
 
 const FAILURES: [(&str, &str); 13] = [
     ("400", "The request is invalid."),
     ("401", "The credentials are missing or wrong."),
     ("403", "The caller lacks a permission, or is a web page."),
-    ("404", "There is no such topic, group or job."),
+    ("404", "There is no such topic, group, job or schedule."),
     ("408", "The request came too slowly."),
-    ("409", "The lease is lost, the job has ended, or the name is not that of a job queue."),
+    ("409", "The request conflicts with the state of a lease, a job, a queue or a schedule."),
     ("413", "The request or a part of it is too large."),
     ("415", "The request is compressed."),
     ("429", "There are too many calls. Retry."),
@@ -68,7 +68,8 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         "responses": responses,
     });
     if let Some(content) = request {
-        let may_be_empty = matches!(route.name, "openQueue" | "receive" | "ack" | "nack");
+        let may_be_empty =
+            matches!(route.name, "openQueue" | "runSchedule" | "receive" | "ack" | "nack");
         operation["requestBody"] = json!({ "required": !may_be_empty, "content": content });
     }
     operation
@@ -85,6 +86,7 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         }
         Operation::OpenQueue => pair::<QueueSettings, OpenedQueue>(schemas),
         Operation::DescribeQueue => (None, content::<Queue>(schemas)),
+        Operation::Schedule(kind) => schedule_bodies(kind, schemas),
         Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),
         Operation::ReceiveFromQueues => pair::<ReceiveFromQueues, ReceiveAnswer>(schemas),
         Operation::CloseQueues => pair::<CloseQueues, Map<String, Value>>(schemas),
@@ -102,6 +104,19 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::OpenSession => (Some(content::<OpenSession>(schemas)), events()),
         Operation::CloseSession | Operation::Document => {
             (None, content::<Map<String, Value>>(schemas))
+        }
+    }
+}
+
+fn schedule_bodies(kind: ScheduleCall, schemas: &mut SchemaGenerator) -> (Option<Value>, Value) {
+    match kind {
+        ScheduleCall::List => (None, content::<wire::ScheduleList>(schemas)),
+        ScheduleCall::Declare => pair::<wire::DeclaredSchedules, wire::DeclarationAnswer>(schemas),
+        ScheduleCall::Put => pair::<wire::ScheduleSettings, wire::Schedule>(schemas),
+        ScheduleCall::Delete => (None, content::<wire::ScheduleDeletion>(schemas)),
+        ScheduleCall::Run => pair::<wire::ScheduleRun, SendAnswer>(schemas),
+        ScheduleCall::Get | ScheduleCall::Pause | ScheduleCall::Resume => {
+            (None, content::<wire::Schedule>(schemas))
         }
     }
 }

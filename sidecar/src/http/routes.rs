@@ -31,7 +31,20 @@ pub(super) enum Operation {
     CloseQueues,
     OpenQueue,
     DescribeQueue,
+    Schedule(ScheduleCall),
     Document,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScheduleCall {
+    List,
+    Declare,
+    Get,
+    Put,
+    Delete,
+    Pause,
+    Resume,
+    Run,
 }
 
 /// The type of a parameter in the query.
@@ -51,6 +64,9 @@ impl Operation {
             Self::OpenQueue => "PUT",
             Self::DescribeQueue => "GET",
             Self::Events | Self::List | Self::Counts => "GET",
+            Self::Schedule(ScheduleCall::List | ScheduleCall::Get) => "GET",
+            Self::Schedule(ScheduleCall::Declare | ScheduleCall::Put) => "PUT",
+            Self::Schedule(ScheduleCall::Delete) => "DELETE",
             _ => "POST",
         }
     }
@@ -85,6 +101,8 @@ impl Operation {
                 ("uniqueKey", Text),
                 ("headers", Texts),
             ],
+            Self::Schedule(ScheduleCall::List) => &[("max", Number), ("cursor", Text)],
+            Self::Schedule(ScheduleCall::Delete) => &[("force", ValueType::Boolean)],
             _ => &[],
         }
     }
@@ -287,6 +305,54 @@ pub(super) const ROUTES: &[Route] = &[
         summary: "Get the settings of a job queue, and the number of its jobs",
     },
     Route {
+        name: "listSchedules",
+        operation: Operation::Schedule(ScheduleCall::List),
+        path: "/v1/queues/{queue}/schedules",
+        summary: "List the schedules of a job queue",
+    },
+    Route {
+        name: "declareSchedules",
+        operation: Operation::Schedule(ScheduleCall::Declare),
+        path: "/v1/queues/{queue}/schedules",
+        summary: "State all schedules in a worker's code",
+    },
+    Route {
+        name: "getSchedule",
+        operation: Operation::Schedule(ScheduleCall::Get),
+        path: "/v1/queues/{queue}/schedules/{name}",
+        summary: "Get a schedule, its next times and its last job",
+    },
+    Route {
+        name: "putSchedule",
+        operation: Operation::Schedule(ScheduleCall::Put),
+        path: "/v1/queues/{queue}/schedules/{name}",
+        summary: "Create or replace a schedule",
+    },
+    Route {
+        name: "deleteSchedule",
+        operation: Operation::Schedule(ScheduleCall::Delete),
+        path: "/v1/queues/{queue}/schedules/{name}",
+        summary: "Delete a schedule",
+    },
+    Route {
+        name: "pauseSchedule",
+        operation: Operation::Schedule(ScheduleCall::Pause),
+        path: "/v1/queues/{queue}/schedules/{name}/pause",
+        summary: "Let the planned times pass without a job",
+    },
+    Route {
+        name: "resumeSchedule",
+        operation: Operation::Schedule(ScheduleCall::Resume),
+        path: "/v1/queues/{queue}/schedules/{name}/resume",
+        summary: "Send jobs again, from the next planned time on",
+    },
+    Route {
+        name: "runSchedule",
+        operation: Operation::Schedule(ScheduleCall::Run),
+        path: "/v1/queues/{queue}/schedules/{name}/run",
+        summary: "Send the job now, and keep the planned times",
+    },
+    Route {
         name: "openapi",
         operation: Operation::Document,
         path: "/v1/openapi.json",
@@ -338,7 +404,7 @@ impl<'a> Target<'a> {
             match expected {
                 "{topic}" | "{queue}" => target.topic = segment,
                 "{group}" => target.group = segment,
-                "{id}" | "{session}" => target.id = segment,
+                "{id}" | "{session}" | "{name}" => target.id = segment,
                 "{key}" => target.key = Some(segment),
                 "{handle}" => target.handle = Some(segment),
                 _ if expected == segment => {}

@@ -1,12 +1,13 @@
 //! A sidecar's rules for a message, for programs that send it straight to a broker.
 
 use waybill_protocol::group_settings::Attributes;
+use waybill_protocol::internal::consistent_hash::bucket_of;
 use waybill_protocol::message::java_hash;
 use waybill_protocol::topic::MessageType;
 
 use super::new_message::{NewMessage, check_types_against, validate};
 use super::problem::Problem;
-use crate::backend::{OutgoingMessage, bucket_of};
+use crate::backend::OutgoingMessage;
 use crate::config::Config;
 
 /// Validates a message as a sidecar with the default configuration does, and converts it.

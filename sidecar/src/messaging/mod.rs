@@ -31,6 +31,7 @@ mod refusals;
 mod report;
 mod resets;
 pub mod rules;
+pub(crate) mod schedules;
 mod send;
 mod send_each;
 mod send_options;

@@ -4,6 +4,7 @@
 //! ever. Before that, the broker claims its key and asks the other brokers. If one of them has
 //! claimed it too, at least one of the two finds that out, steps back and asks again.
 
+pub(super) mod planned;
 pub(super) mod stop;
 
 use std::collections::BTreeMap;

@@ -255,6 +255,7 @@ async fn row(code: i32) -> bool {
         own::TRANSFER_MESSAGES | own::STORE_TRANSFERRED => {
             Box::pin(crate::transfer::each_group_gets_only_its_unfinished_messages()).await
         }
+        own::READ_SCHEDULES..=own::SHARE_SCHEDULES => crate::schedules::cluster::answer().await,
         own::SHARE_READERS => {
             rig.group("far").await;
             rig.topic("never-read", 1).await;

@@ -1,5 +1,6 @@
 //! Types that only Waybill's own programs exchange. They are not part of the public interface.
 
+pub mod consistent_hash;
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
@@ -7,6 +8,7 @@ pub mod loopback;
 pub mod members;
 pub mod pools;
 pub mod repeats;
+pub mod schedules;
 pub mod sessions;
 pub mod shell;
 pub mod transient;

@@ -321,6 +321,8 @@ requests! {
     /// Tells a broker of groups that read at other brokers, and lists those that read at this
     /// one. Body and response: JSON `{"topic":["group",…],…}`.
     SHARE_READERS = 200952:           SuperUser,    Never,       Read,    [];
+    /// Finds or moves the schedules of a job queue, or stores or finds their jobs. JSON bodies.
+    SHARE_SCHEDULES = 200937:         SuperUser,    Never,       Read,    [];
 
     // Administration: changes
     UPDATE_AND_CREATE_TOPIC:          SuperUser,    Never,       Put,     [];
@@ -344,6 +346,11 @@ requests! {
     DISMISS_DEAD_LETTERS = 200991:    SuperUser,    Never,       Put,     [];
     /// Lists what DISMISS_DEAD_LETTERS would dismiss.
     LIST_DEAD_LETTERS = 200992:       SuperUser,    Never,       Read,    [];
+    /// Reads the schedules of a job queue, at any broker. Header: topic. Bodies: `ScheduleRequest`,
+    /// `ScheduleAnswer`.
+    READ_SCHEDULES = 200935:          SuperUser,    Never,       Read,    [];
+    /// Changes or runs them, in the same way.
+    CHANGE_SCHEDULES = 200936:        SuperUser,    Never,       Read,    [];
     /// Removes a topic's queued messages. Header: topic; optionally storedBefore, dryRun.
     /// Response: JSON `{"messages":…,…}`.
     PURGE_TOPIC = 200990:             SuperUser,    Never,       Put,     [];

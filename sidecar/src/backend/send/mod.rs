@@ -1,7 +1,6 @@
 //! Sends messages to brokers.
 
 pub(crate) mod batches;
-pub(crate) mod consistent_hash;
 mod deduplication;
 pub(crate) mod recall;
 pub(crate) mod transactions;
@@ -11,6 +10,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use waybill_ops::budget::SMALL_BYTES;
 use waybill_protocol::deduplication::UNCHECKED;
+use waybill_protocol::internal::consistent_hash::bucket_of;
 use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
 use waybill_protocol::{
     deduplication::SENDER,
@@ -21,7 +21,6 @@ use waybill_protocol::{
     },
 };
 
-use self::consistent_hash::bucket_of;
 use super::error::{BackendError, Subject, from_response, unreadable};
 use super::service::{MessageService, NoResponse};
 use super::types::{OutgoingMessage, SendRequest, SendResult, SendStatus};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Error, Map, Result, Value, from_value};
 
-use super::{Ack, Entries, Extend, Message, Messages, Nack, Progress};
+use super::{Ack, Entries, Extend, Message, Messages, Nack, Progress, ScheduleSettings};
 
 /// Fields of printed messages that describe an earlier send, and that a copy does not keep.
 const OF_EARLIER_SEND: [&str; 8] = [
@@ -50,6 +50,21 @@ impl Lenient for Messages {
     fn read(json: &str) -> Result<Self> {
         let List { items, partial, malformed } = list(json, "messages")?;
         Ok(Self { messages: items, partial, malformed })
+    }
+}
+
+impl Lenient for ScheduleSettings {
+    fn read(json: &str) -> Result<Self> {
+        let mut fields = Map::new();
+        let mut job = None;
+        for (name, value) in members(json)? {
+            if name == "job" {
+                job = Some(Message::read(value)?);
+            } else {
+                fields.insert(name, serde_json::from_str(value)?);
+            }
+        }
+        Ok(Self { job, ..from_value(fields.into())? })
     }
 }
 

@@ -11,6 +11,7 @@ mod progress;
 mod queues;
 mod read;
 mod received;
+mod schedules;
 mod sessions;
 
 use schemars::JsonSchema;
@@ -28,6 +29,10 @@ pub use self::messages::{
 };
 pub use self::queues::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
 pub use self::read::{ReadAnswer, ReadMessage};
+pub use self::schedules::{
+    DeclarationAnswer, DeclaredSchedule, DeclaredSchedules, OldTick, Schedule, ScheduleDeletion,
+    ScheduleList, ScheduleRun, ScheduleSettings, ScheduledJob,
+};
 pub use self::sessions::{CloseQueues, OpenSession, ReceiveFromQueues};
 
 /// The body of every answer whose status is not 200.

@@ -13,8 +13,8 @@ const RECEIVE: &str = "POST /v1/topics/t/groups/g/receive";
 /// The calls that a read-only user may make, beside those with GET.
 const READS: [&str; 2] = ["getStatuses", "openQueue"];
 /// The calls that write an audit line.
-const ACTIONS: [&str; 7] =
-    ["cancel", "cancelByKey", "retryJobs", "runJobs", "redriveJobs", "cancelJobs", "openQueue"];
+const ACTIONS: &str = "cancel cancelByKey retryJobs runJobs redriveJobs cancelJobs openQueue \
+    putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule";
 
 /// Makes a call such as `GET /path`, with `name:secret`.
 pub(super) fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
@@ -44,11 +44,17 @@ pub(super) fn running_job(rig: &Guarded, key: &str) -> Value {
 /// Returns a valid body of a call, and the users who may not make it.
 fn row(name: &str, handle: &str) -> (Value, &'static str) {
     let (senders, consumers) = ("no-topic no-pub", "no-topic no-sub no-group");
+    let lacking_queue = "no-topic no-pub no-sub no-group no-letters";
     let extension = json!({ "receiptHandle": handle, "invisibleMs": 600_000 });
     match name {
         "openQueue" => (json!({}), "no-topic"),
         // The queue `t` would have the group `t`.
-        "describeQueue" => (json!({}), "no-topic no-pub no-sub no-group no-letters"),
+        "describeQueue" | "listSchedules" | "getSchedule" => (json!({}), lacking_queue),
+        "declareSchedules" => (json!({ "schedules": [] }), lacking_queue),
+        "putSchedule" => (json!({ "cron": "0 0 1 1 *" }), senders),
+        "deleteSchedule" | "pauseSchedule" | "resumeSchedule" | "runSchedule" => {
+            (json!({}), senders)
+        }
         "getStatuses" => (json!({ "ids": ["none"] }), "no-topic"),
         "read" => (json!({}), "no-topic no-sub"),
         "followJob" => (json!({}), "no-topic"),
@@ -104,6 +110,7 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
                 ("id", id),
                 ("key", &key),
                 ("handle", handle),
+                ("name", "nightly"),
                 ("session", "a@1"),
             ] {
                 line = line.replace(&format!("{{{part}}}"), value);
@@ -127,7 +134,8 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             let logged = lines(&rig.waybill).len();
             let answer = call(&rig, &format!("{user}:s"), &line, &body);
             let audit = lines(&rig.waybill).split_off(logged);
-            assert_eq!(audit.len(), usize::from(ACTIONS.contains(&name) && user != name), "{key}");
+            let is_action = ACTIONS.split(' ').any(|action| action == name);
+            assert_eq!(audit.len(), usize::from(is_action && user != name), "{key}");
             for line in audit {
                 let who = format!(r#"user="{user}" from="127.0.0.1" via="http" action="{name}""#);
                 assert!(line.contains(&who), "{line}");
@@ -143,6 +151,7 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             let expected = expected.or(name.ends_with("Queue").then_some("NOT_A_JOB_QUEUE"));
             let expected = match name {
                 "receiveFromQueues" => expected.or(Some("TOPIC_NOT_FOUND")),
+                _ if name.contains("Schedule") => expected.or(Some("TOPIC_NOT_FOUND")),
                 _ => expected,
             };
             let entry = answer.pointer("/results/0").unwrap_or(&answer);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use waybill_protocol::internal::job_queue::QueueRequest;
 use waybill_protocol::internal::jobs::{ChangedJobs, JobFilter};
+use waybill_protocol::internal::schedules::{ScheduleAnswer, ScheduleRequest};
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig};
 
@@ -71,6 +72,8 @@ pub struct AuditedRequest {
     is_stranger: bool,
     /// Whether it continues a selection of jobs, which takes a page for each message queue.
     is_later_page: bool,
+    /// Whether it states all schedules of an owner, which the operator repeats at each comparison.
+    is_declaration: bool,
     step: Option<Step>,
     /// The error that came with [`UNSENT_ACTION`].
     unsent: Option<String>,
@@ -121,7 +124,10 @@ impl Access {
         });
         let is_later_page = matches!(code, own::CANCEL_JOBS | own::RETRY_JOBS | own::CHANGE_JOBS)
             && body(command).is_some_and(|it: JobFilter| it.selection.from.is_some());
-        AuditedRequest { entry, is_stranger, is_later_page, step: Step::of(command), unsent }
+        let is_declaration = code == own::CHANGE_SCHEDULES
+            && matches!(body(command), Some(ScheduleRequest::Declare(_)));
+        let step = Step::of(command);
+        AuditedRequest { entry, is_stranger, is_later_page, is_declaration, step, unsent }
     }
 }
 
@@ -130,8 +136,12 @@ impl AuditedRequest {
     pub fn end(self, answer: &Command) {
         let remark = answer.remark.as_deref().unwrap_or_default();
         let is_empty = || body(answer).is_some_and(|it: ChangedJobs| it.selected.jobs == 0);
+        let is_repeat = || body(answer).is_some_and(|list: ScheduleAnswer| !list.changed);
         let outcome = match (answer.code, self.unsent.as_deref()) {
             (response::SUCCESS, _) if self.is_later_page && is_empty() => {
+                return self.entry.discard();
+            }
+            (response::SUCCESS, _) if self.is_declaration && is_repeat() => {
                 return self.entry.discard();
             }
             (response::SUCCESS, None) => Outcome::Ok,
@@ -159,6 +169,9 @@ fn detail(command: &Command) -> String {
         // These bodies have a secret key or a message.
         request::AUTH_CREATE_USER..=request::AUTH_DELETE_USER
         | request::CONSUME_MESSAGE_DIRECTLY => {}
+        own::CHANGE_SCHEDULES => {
+            parts.extend(command.json().ok().as_ref().map(ScheduleRequest::summary));
+        }
         // This one is the error.
         own::DESCRIBE_CLUSTER => {}
         // A rejected value may be a URL with a password.

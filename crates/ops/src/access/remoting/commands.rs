@@ -2,6 +2,7 @@
 
 use waybill_protocol::blocked::ONLY_UNFINISHED;
 use waybill_protocol::internal::job_queue::QueueRequest;
+use waybill_protocol::internal::schedules::ScheduleRequest;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own::*, request::*};
 use waybill_protocol::remoting::inspect::{GroupQuery, ResetQuery, VIEW, View};
@@ -44,6 +45,12 @@ pub(super) fn plan(request: &Command) -> Option<RequestPlan> {
         OPEN_JOB_QUEUE => match body::<QueueRequest>(request)? {
             QueueRequest::Find(queue) => plan.operation(ReadJobs, &queue, &queue),
             _ => return None,
+        },
+        READ_SCHEDULES => plan.operation(ReadJobs, topic?, topic?),
+        CHANGE_SCHEDULES => match body::<ScheduleRequest>(request)? {
+            // Only a sidecar or the operator may speak for an owner.
+            ScheduleRequest::Declare(_) => return None,
+            _ => plan.operation(Operation::Send, "", topic?),
         },
         LIST_DEAD_LETTERS => plan.operation(ReadDeadLetters, group?, ""),
         DISMISS_DEAD_LETTERS => plan.operation(Dismiss, group?, ""),

@@ -106,6 +106,7 @@ const WORK: &[i32] = &[
     STORE_TRANSFERRED,
     FIND_FIRST_SENDS,
     SHARE_READERS,
+    SHARE_SCHEDULES,
     DRAIN_WORKERS,
     COUNT_LEFT,
     // The steps of a backup, which may contain keys. Its DESCRIBE_LOG is the action.
@@ -123,6 +124,7 @@ const READS: &[i32] = &[
     LIST_JOBS,
     LIST_LEASES,
     LIST_DEAD_LETTERS,
+    READ_SCHEDULES,
     COUNT_MESSAGES,
     DESCRIBE_MESSAGE,
     QUERY_MESSAGE,

@@ -244,6 +244,8 @@ keys! {
     /// `popInflightMessageThreshold` of them begins no new job. The default suits 1 GiB of memory.
     /// 0: no limit.
     max_retrying_messages: usize = "maxRetryingMessages", 1_200_000, Unsigned, "", Dynamic;
+    /// Maximum number of schedules per job queue.
+    max_schedules_per_queue: usize = "maxSchedulesPerQueue", 100_000, Unsigned, "", Dynamic;
     /// Reject a message that would create a lite topic beyond `maxLmqConsumeQueueNum`.
     enable_lmq_quota: bool = "enableLmqQuota", false, Bool, "", Dynamic;
     /// Maximum number of lite topics per parent topic, with `enableLmqQuota`.

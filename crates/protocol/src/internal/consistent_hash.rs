@@ -4,7 +4,8 @@
 /// as possible move.
 ///
 /// `buckets` must be at least 1; the result is below it.
-pub(crate) fn bucket_of(key: i32, buckets: usize) -> usize {
+#[must_use]
+pub fn bucket_of(key: i32, buckets: usize) -> usize {
     let last = i64::try_from(buckets).unwrap_or(i64::MAX);
     // Java widens the signed hash; the generator works on the same 64 bits.
     let mut state = i64::from(key) as u64;
@@ -23,9 +24,8 @@ pub(crate) fn bucket_of(key: i32, buckets: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use waybill_protocol::message::java_hash;
-
     use super::*;
+    use crate::message::java_hash;
 
     /// The expected values come from Guava 31.1, which Apache's proxy uses:
     /// `Hashing.consistentHash(group.hashCode(), queues)`.
