@@ -51,6 +51,9 @@ enum Command {
     /// Send, list, follow, retry and cancel jobs, or report from inside a job
     #[command(subcommand, arg_required_else_help = true)]
     Job(commands::job::Command),
+    /// Create, list, pause, run and delete the schedules of a job queue
+    #[command(subcommand, arg_required_else_help = true)]
+    Schedule(commands::schedule::Command),
     /// Run a worker, which starts a program or calls a web server for each job
     #[command(arg_required_else_help = true)]
     Work(Box<work::Args>),
@@ -174,6 +177,7 @@ impl Cli {
             Command::Work(args) => args.run(self.output).await,
             Command::Outbox(command) => command.run(self.output).await,
             Command::Job(command) => command.run(self.output).await,
+            Command::Schedule(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Broker(command) => command.run(self.output).await,
             Command::Backup(command) => command.run(self.output).await,

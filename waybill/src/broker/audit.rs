@@ -89,6 +89,9 @@ fn action(matches: &ArgMatches) -> Option<Action> {
     let (verb, options) = below.subcommand()?;
     let text = |id: &str| options.try_get_one::<String>(id).ok().flatten().cloned();
     let named = |kind: &str| {
+        if noun == "schedule" {
+            return text("queue");
+        }
         text(kind).or_else(|| text("name").filter(|_| noun == kind || noun == "queue"))
     };
     let is_dry_run = matches!(options.try_get_one::<bool>("dry_run"), Ok(Some(true)));

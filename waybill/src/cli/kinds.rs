@@ -7,7 +7,7 @@ use crate::broker::audit::CommandKind::{self, Action, Console, Other};
 use crate::commands::{
     backup::Command as Backup, broker::Command as Broker, group::Command as Group,
     job::Command as Job, lease::Command as Lease, message::Command as Message,
-    queue::Command as Queue, topic::Command as Topic,
+    queue::Command as Queue, schedule::Command as Schedule, topic::Command as Topic,
 };
 
 impl Arguments {
@@ -31,6 +31,15 @@ fn kind_of(command: &Command) -> CommandKind {
         Command::Job(command) => match command {
             Job::Cancel(_) | Job::Retry(_) | Job::Run(_) | Job::Redrive(_) => Action,
             Job::Send(_) | Job::Status(_) | Job::List(_) | Job::Inside(_) => Other,
+        },
+        Command::Schedule(command) => match command {
+            Schedule::Create(_)
+            | Schedule::Update(_)
+            | Schedule::Pause(_)
+            | Schedule::Resume(_)
+            | Schedule::Run(_)
+            | Schedule::Delete(_) => Action,
+            Schedule::List(_) | Schedule::Describe(_) => Other,
         },
         Command::Topic(command) => match command {
             Topic::Create(_) | Topic::Update(_) | Topic::Purge(_) | Topic::Delete(_) => Action,

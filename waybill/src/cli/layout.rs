@@ -53,6 +53,10 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
         ],
     ),
     (
+        &["schedule create", "schedule update"],
+        &[("The job", "body tag property tenant unique-key message-group priority expire-after")],
+    ),
+    (
         &["work"],
         &[
             (

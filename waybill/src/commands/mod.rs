@@ -13,6 +13,7 @@ pub(crate) mod lease;
 pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod retention;
+pub(crate) mod schedule;
 pub(crate) mod store;
 pub(crate) mod topic;
 

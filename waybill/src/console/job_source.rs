@@ -6,12 +6,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use waybill_admin::jobs::{self, Brokers, Counted, Jobs, JobsError, Listed, Unavailable};
+use waybill_admin::schedules::{self, ScheduleError};
+use waybill_ops::access::Operation;
 use waybill_protocol::internal::jobs::JobFilter;
+use waybill_protocol::internal::schedules::{ScheduleAnswer, ScheduleRequest};
 use waybill_protocol::job::{JobList, JobRecord, JobState};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::inspect::COST_MICROS;
 
+use super::access::Right;
 use super::problem::Problem;
 use super::visit::Visit;
 use super::widgets::ROWS;
@@ -89,6 +93,23 @@ impl<'a> JobSource<'a> {
             }
         }
         Ok(page)
+    }
+
+    /// Reads the schedules of the job queue, if the viewer may.
+    pub(super) async fn schedules(
+        &self,
+        request: &ScheduleRequest,
+    ) -> Result<ScheduleAnswer, Problem> {
+        self.visit.viewer.require(&Right::new(Operation::ReadJobs, self.group, self.topic))?;
+        schedules::ask(self, self.topic, request).await.map_err(|error| match error {
+            ScheduleError::NoQueue => self.visit.missing("job queue", self.topic),
+            ScheduleError::Refused(_, text) => Problem::not_found(text),
+            ScheduleError::Broker(_) if self.has_older_broker() => {
+                Problem::unavailable("The brokers are too old for schedules. Upgrade them.")
+            }
+            ScheduleError::Broker(error) => JobsError::Broker(error).into(),
+            ScheduleError::Unavailable(text) => Problem::unavailable(text),
+        })
     }
 
     fn report(&self, unavailable: &[Unavailable]) {

@@ -151,6 +151,8 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
         "/" | "/overview" => pages::overview::show(visit),
         "/queues" => pages::queues::show(visit).await,
         "/queue" => pages::queue::show(visit).await?,
+        "/schedules" => pages::schedules::show(visit).await?,
+        "/schedule/edit" => pages::schedules::edit(visit).await?,
         "/topics" => pages::lists::topics(visit).await?,
         "/topic" => pages::topic::show(visit).await?,
         "/topic/edit" => pages::topic::edit(visit).await?,

@@ -1,5 +1,7 @@
 //! The brokers of a command, for the requests about many jobs.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use waybill_admin::jobs::{Brokers, JobsError};
 use waybill_protocol::remoting::Command;
@@ -7,11 +9,16 @@ use waybill_protocol::remoting::Command;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 
-pub(crate) struct Cluster(Vec<(String, Broker)>);
+pub(crate) struct Cluster(Vec<(String, Arc<Broker>)>);
 
 impl Cluster {
     pub(crate) fn new(address: &Address) -> Self {
-        Self(address.named_brokers())
+        let brokers = address.named_brokers().into_iter();
+        Self(brokers.map(|(name, broker)| (name, Arc::new(broker))).collect())
+    }
+
+    pub(crate) fn of_one(broker: &Arc<Broker>) -> Self {
+        Self(vec![(broker.address.clone(), Arc::clone(broker))])
     }
 
     pub(crate) fn failure(&self, error: JobsError) -> Failure {

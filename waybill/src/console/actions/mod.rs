@@ -10,6 +10,7 @@ pub(super) mod jobs;
 mod leases;
 mod messages;
 mod retry;
+mod schedules;
 mod send;
 mod step;
 mod topics;
@@ -145,6 +146,7 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
         "cancel" => cancel::plan(visit).await?,
         "retry" => retry::plan(visit).await?,
         "jobs" => jobs::plan(visit).await?,
+        "schedule" => schedules::plan(visit)?,
         "reset" => messages::reset(visit).await?,
         "settings" | "slots" => groups::change(visit).await?,
         action @ ("pause" | "resume") => groups::pause_or_resume(visit, action).await?,

@@ -9,7 +9,8 @@ use waybill_admin::messages;
 use waybill_protocol::remoting::inspect::Change;
 
 use crate::broker::Broker;
-use crate::commands::{group, lease, message, topic};
+use crate::commands::job::Cluster;
+use crate::commands::{group, lease, message, schedule, topic};
 use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::failure::Failure;
@@ -26,6 +27,8 @@ pub(super) enum Operation {
     Message(message::Command),
     #[command(subcommand)]
     Lease(lease::Command),
+    #[command(subcommand)]
+    Schedule(schedule::Command),
 }
 
 /// The words of a command.
@@ -52,6 +55,14 @@ impl CommandLine {
             value => self.arguments.extend([format!("--{name}"), value]),
         }
         self
+    }
+
+    /// Adds an option even if its value is empty.
+    pub(super) fn option_or_empty(mut self, name: &str, value: &str) -> Self {
+        if value.is_empty() {
+            self.arguments.push(format!("--{name}="));
+        }
+        self.option(name, value)
     }
 
     pub(super) fn operand(self, operand: &str) -> Self {
@@ -152,6 +163,7 @@ impl Step {
                 broker.ask(messages::recall(&args.topic, &args.handle)).await?;
                 Ok("1 message recalled".to_owned())
             }
+            Operation::Schedule(command) => command.apply(Cluster::of_one(broker)).await,
             _other => Err(Failure::usage("the console cannot run this command")),
         }
     }

@@ -15,6 +15,7 @@ pub(super) mod message;
 pub(super) mod overview;
 pub(super) mod queue;
 pub(super) mod queues;
+pub(super) mod schedules;
 pub(super) mod search;
 mod sort;
 mod timeline;

@@ -45,6 +45,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         @if view.parts.iter().any(|(_, detail)| !detail.bypassed.is_empty()) {
             p { span.badge.warn { "Pulled" } " " (PULL_WARNING) }
         }
+        (super::schedules::tabs(&name, false))
         (jobs)
         div.tiles { @for (metric, label) in PLOTS { (tile(visit, &subject, metric, label)) } }
         div.columns { div { (workers(&view)) } div { (card("Settings", change, settings)) } }

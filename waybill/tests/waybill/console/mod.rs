@@ -8,5 +8,6 @@ mod pages;
 mod previews;
 mod queues;
 pub(crate) mod rig;
+mod schedules;
 mod traps;
 mod waiting;
