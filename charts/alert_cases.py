@@ -248,6 +248,9 @@ CASES: dict[str, list[Case]] = {
     "WaybillDelayedMessagesLate": gauge(
         "waybill_timer_overdue_milliseconds", BROKER, 30_000, 31_000, 5, value="31k"
     ),
+    "WaybillScheduleLate": gauge(
+        "waybill_schedule_late_seconds", BROKER | {"topic": "reports"}, 60, 61, 2, value="61"
+    ),
     "WaybillTransactionsGivenUp": counter("waybill_broker_transactions_given_up_total", BROKER),
     "WaybillBrokerConnectionsRefused": counter("waybill_broker_connections_refused_total", BROKER),
     "WaybillObjectStoreStalled": gauge("waybill_objects_stalled_seconds", BROKER, 10, 11, 1),

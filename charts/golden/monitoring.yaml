@@ -951,6 +951,15 @@ spec:
         summary: Broker {{ $labels.pod }} delivers delayed messages late
         description: The oldest message has been due for {{ $value | humanize }} ms.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybilldelayedmessageslate
+    - alert: WaybillScheduleLate
+      expr: waybill_schedule_late_seconds > 60
+      for: 2m
+      labels:
+        severity: warning
+      annotations:
+        summary: A schedule of the job queue {{ $labels.topic }} is late
+        description: Its job has been due for {{ $value | humanize }} s.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillschedulelate
     - alert: WaybillTransactionsGivenUp
       expr: increase(waybill_broker_transactions_given_up_total[1h]) > 0
       labels:

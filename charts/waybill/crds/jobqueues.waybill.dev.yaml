@@ -186,6 +186,93 @@ spec:
                       rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 0s to 168h
                       rule: duration(self) >= duration('0s') && duration(self) <= duration('168h')
+                schedules:
+                  description: Jobs that the brokers send at the times of cron expressions.
+                  items:
+                    description: "Sends a job at each time of a cron expression, with or without a running worker."
+                    properties:
+                      cron:
+                        description: "Minute, hour, day, month and weekday, such as `30 2 * * *`."
+                        maxLength: 1024
+                        pattern: "^\\s*(\\S+\\s+){4}\\S+\\s*$"
+                        type: string
+                      job:
+                        default: {}
+                        description: The job that is sent.
+                        properties:
+                          body:
+                            description: "The body. For a library's function, it is a JSON object with the arguments. Defaults to `{}`."
+                            nullable: true
+                            type: string
+                          expireAfter:
+                            description: The time after which a job that has not begun expires.
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                                rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
+                          messageGroup:
+                            description: "The order key, in an ordered job queue."
+                            nullable: true
+                            type: string
+                          priority:
+                            description: The priority. Higher ones go first.
+                            format: int32
+                            minimum: 0.0
+                            nullable: true
+                            type: integer
+                          properties:
+                            additionalProperties:
+                              type: string
+                            description: The application's own properties.
+                            type: object
+                          tag:
+                            description: "The tag. For a library's worker, this is the name of the function."
+                            nullable: true
+                            type: string
+                          tenant:
+                            description: The tenant.
+                            nullable: true
+                            type: string
+                        type: object
+                      missed:
+                        default: Latest
+                        description: "The times that run after an outage or a time without workers: the latest, up to 100, or\nnone that is five minutes late."
+                        enum:
+                          - Latest
+                          - All
+                          - None
+                        type: string
+                      name:
+                        description: The name within the job queue.
+                        maxLength: 128
+                        pattern: "^[A-Za-z0-9_.:@-]+$"
+                        type: string
+                      overlap:
+                        default: Allow
+                        description: "With Skip, no job is sent while the last one is unfinished."
+                        enum:
+                          - Allow
+                          - Skip
+                        type: string
+                      paused:
+                        description: "Whether the planned times pass without a job. Without a value, commands and the console\ndecide."
+                        nullable: true
+                        type: boolean
+                      timezone:
+                        description: "An IANA name, such as Europe/Berlin. Defaults to UTC."
+                        nullable: true
+                        type: string
+                    required:
+                      - cron
+                      - name
+                    type: object
+                  maxItems: 1000
+                  type: array
+                  x-kubernetes-list-map-keys:
+                    - name
+                  x-kubernetes-list-type: map
                 stallTimeout:
                   description: How long an attempt may run without a progress or a checkpoint.
                   maxLength: 32

@@ -117,6 +117,11 @@ pub struct JobQueueSpec {
     /// The Deployment whose pods have the label waybill.dev/queue with this resource's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<Workload>,
+    /// Jobs that the brokers send at the times of cron expressions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 1_000))]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    pub schedules: Vec<super::schedule::Schedule>,
     /// With Delete, deleting this resource also deletes the queue with all its jobs and results.
     #[serde(default)]
     pub deletion_policy: GroupDeletionPolicy,

@@ -16,6 +16,7 @@ mod object_store;
 mod pods;
 mod proxy;
 mod rollout_window;
+pub mod schedule;
 mod schema;
 mod topic;
 mod user;

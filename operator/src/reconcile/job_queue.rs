@@ -50,7 +50,10 @@ pub async fn reconcile_job_queue(
     if deletes {
         finalizer::set(&api, queue, true).await?;
     }
-    let (outcome, live) = converge(queue, context).await?;
+    let (mut outcome, live) = converge(queue, context).await?;
+    if outcome.reason == Reason::Applied {
+        outcome = super::schedules::apply(queue, context).await?.unwrap_or(outcome);
+    }
     if !deletes && !live.is_empty() {
         finalizer::set(&api, queue, false).await?;
     }

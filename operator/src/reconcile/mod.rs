@@ -23,6 +23,7 @@ mod pods;
 mod policies;
 mod proxy;
 mod recent_brokers;
+mod schedules;
 mod status;
 mod topic;
 mod unreadable;
