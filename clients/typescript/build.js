@@ -2,7 +2,7 @@
 import { readFileSync, rmSync, mkdirSync, writeFileSync } from "node:fs";
 import { build } from "esbuild";
 
-const BUNDLED = ["croner", "eventsource-parser", "undici"];
+const BUNDLED = ["eventsource-parser", "undici"];
 
 const undiciAsModule = {
   name: "undici as a module",

@@ -1,14 +1,15 @@
-"""Schedules. Instead of waiting for ticks, the quick tests send past ones or run planned ones."""
+"""Schedules. The broker's own tests move its clock; these run jobs by hand, or send old ticks."""
 
-import itertools
+import asyncio
+import json
 from datetime import datetime, timedelta, timezone
-from zoneinfo import ZoneInfo
+from urllib.request import Request, urlopen
 
 import pytest
 import waybill
+from harness import servers
 from harness.waiting import until
 from support import APP, Cluster, echo_on, reaches
-from waybill._schedule import Schedule
 
 DAY = timedelta(days=1)
 # The last time of a daily schedule. The next is too far away to disturb a test.
@@ -20,115 +21,118 @@ def text(time):
     return f"{time:%Y-%m-%dT%H:%M:%SZ}"
 
 
-def scheduled(site, cron=DAILY, ordered=None, delay=None, **options):
+def scheduled(site, cron=DAILY, ordered=None, **options):
     queue, ticks = site.queue(ordered=ordered), []
     report = queue.job(name="report")(lambda job: ticks.append(job.tick))
-    queue.schedule(cron, report.options(delay=delay).call(), **options)
-    report.options(delay=600).send().cancel()  # creates the queue
+    queue.schedule(cron, report.call(), **options)
+    queue.counts()  # creates the queue
     return queue, ticks
 
 
-def send_tick(site, time):
+def send_old_tick(site, time):
     body = {"schedule": "report", "at": text(time)}
     return site.send("waybill.tick", body, messageId=f"tick/report/{text(time)}")
 
 
-@pytest.mark.parametrize(
-    ("zone", "cron", "day", "first", "count"),
-    [
-        ("Europe/Berlin", "30 2 * * *", "2027-03-28", "01:00", 1),
-        ("Europe/Berlin", "30 2 * * *", "2027-10-31", "00:30", 1),
-        ("Europe/Berlin", "*/30 * * * *", "2027-03-28", "23:00", 46),
-        ("Europe/Berlin", "*/30 * * * *", "2027-10-31", "22:00", 50),
-        ("America/Santiago", "0 0 * * *", "2027-09-05", "04:00", 1),
-    ],
-)
-def test_clock_changes(zone, cron, day, first, count):
-    schedule = Schedule("s", cron, ZoneInfo(zone), {}, "allow", "latest")
-    start = datetime.fromisoformat(f"{day}T00:00+00:00") - DAY
-    times = list(itertools.islice(schedule.times_after(start), 200))
-    of_day = [it for it in times if str(it.astimezone(schedule.zone).date()) == day]
-    assert f"{of_day[0]:%H:%M}" == first and all(map(schedule.has, of_day))
-    assert of_day == [of_day[0] + timedelta(minutes=30 * index) for index in range(count)]
-    for now in (start + timedelta(minutes=10 * index) for index in range(300)):
-        assert next(schedule.times_after(now)) == min(it for it in times if it > now)
-
-
-def test_invalid_schedules_are_refused():
-    call = echo_on(queue := waybill.Queue("q")).call(1)
-    for cron in ("0 0 30 2 *", "* * * * * *", "61 * * * *", "@daily"):
-        with pytest.raises(ValueError, match="cron|five fields"):
+def test_invalid_schedules_are_refused(site):
+    call = echo_on(queue := site.queue()).call(1)
+    for cron in ("* * * * * *", "@daily"):
+        with pytest.raises(ValueError, match="five fields"):
             queue.schedule(cron, call)
     with pytest.raises(ValueError, match="time zone"):
         queue.schedule(DAILY, call, timezone="Europe/Atlantis")
-    queue.schedule(DAILY, call)
+    with pytest.raises(waybill.Rejected, match="invalid cron expression"):
+        queue.schedules.put("s", "61 * * * *", call)
+    queue.schedule("0 0 30 2 *", call)
     with pytest.raises(ValueError, match="name="):
         queue.schedule(DAILY, call)
+    with pytest.raises(waybill.Rejected, match="schedule echo: .* never fires"):
+        asyncio.run(queue.awork())
+
+
+def test_any_process_manages_schedules_without_a_worker(site):
+    echo = echo_on(queue := site.queue())
+    schedules = queue.schedules
+    made = schedules.put("digest:7", DAILY, echo.options(tenant="acme").call("ü"))
+    assert made.next == [LAST + days * DAY for days in (1, 2, 3)] and made.owner == "api"
+    assert schedules.pause("digest:7").next == []
+    assert schedules.put("digest:7", DAILY, echo.call("new"), missed="all").paused
+    run = echo.get(schedules.run("digest:7"))
+    assert queue.drain() == 1 and run.result() == "new"
+    assert schedules.resume("digest:7").next == made.next
+    (found,) = schedules.list()
+    assert (found.function, found.last_job, found.last_state) == ("echo", run.id, "succeeded")
+    assert sum(queue.counts().values()) == 1
+
+    async def remove():
+        await schedules.aput("other", DAILY, echo.call(1), paused=True)
+        assert [schedule.paused async for schedule in schedules.alist()] == [False, True]
+        return [await schedules.adelete("digest:7"), await schedules.aget("digest:7")]
+
+    assert asyncio.run(remove()) == [True, None] and not schedules.delete("digest:7")
+    with pytest.raises(waybill.Rejected) as refusal:
+        schedules.run("digest:7")
+    assert refusal.value.code == "SCHEDULE_NOT_FOUND"
+
+
+def test_plain_http_needs_no_library(site):
+    echo = echo_on(queue := site.queue())
+    queue.counts()
+    body = json.dumps({"cron": DAILY, "job": {"tag": "echo", "body": {"value": 1.5}}})
+    path = "/v1/queues/q/schedules/nightly"
+    with urlopen(Request(f"http://{site.endpoint}{path}", body.encode(), method="PUT")) as response:
+        assert json.load(response)["cron"] == DAILY
+    run = echo.get(json.loads(servers.fetch(site.endpoint, f"{path}/run", "")[1])["messageId"])
+    assert queue.drain() == 1 and run.result() == 1.5
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_workers_plan_each_tick_once_and_a_cancel_skips_one(site, ordered):
+def test_a_schedule_in_code_belongs_to_its_workers(site, ordered):
     queue, ticks = scheduled(site, ordered=ordered)
     site.work(queue)
-    until("three ticks are planned", lambda: site.counts()["scheduled"] == 3)
-    site.act("cancel", f"tick/report/{text(LAST + 2 * DAY)}")
-    site.work(queue)
-    site.act("run", f"tick/report/{text(LAST + DAY)}")
-    assert until("the job runs", lambda: ticks) == [LAST + DAY]
-    planned = [it["messageId"] for it in site.call("groups/q/jobs?state=scheduled")["jobs"]]
-    assert planned == [f"tick/report/{text(LAST + days * DAY)}" for days in (3, 4)]
+    stated = until("the worker states its schedule", lambda: queue.schedules.get("report"))
+    assert (stated.owner, stated.next[0]) == ("code", LAST + DAY)
+    assert not any(queue.counts().values())
+    with pytest.raises(waybill.Rejected, match="code of the queue's workers"):
+        queue.schedules.delete("report")
+    queue.schedules.run("report")
+    (tick,) = until("the job runs", lambda: ticks)
+    assert abs(tick - datetime.now(timezone.utc)) < DAY / 4
+    site.work(scheduled(site, "0 0 1 1 *")[0])
+    until("a new worker changes it", lambda: queue.schedules.get("report").cron == "0 0 1 1 *")
 
 
 @pytest.mark.parametrize(("missed", "count"), [("latest", 1), ("all", 100), ("none", 0)])
-def test_a_long_pause_ends_in_neither_silence_nor_a_flood(site, caplog, missed, count):
+def test_old_ticks_after_a_long_pause_give_neither_silence_nor_a_flood(site, missed, count):
     queue, ticks = scheduled(site, missed=missed)
     for days in (400, 399, 398):
-        send_tick(site, LAST - days * DAY)
+        send_old_tick(site, LAST - days * DAY)
     queue.drain()
     assert sorted(ticks, reverse=True) == [LAST - days * DAY for days in range(count)]
-    assert site.counts()["scheduled"] == 3 and "schedule report skips" in caplog.text
+    assert site.counts()["scheduled"] == 0
 
 
-@pytest.mark.parametrize(("overlap", "jobs"), [("allow", 2), ("skip", 1)])
-def test_overlap(site, overlap, jobs):
-    queue, _ = scheduled(site, delay=3600, overlap=overlap)
-    send_tick(site, LAST + DAY)
-    send_tick(site, LAST + 2 * DAY)
-    queue.drain()
-    assert site.counts()["scheduled"] == 3 + jobs
-
-
-def test_a_rollout_loses_no_tick_and_a_changed_schedule_ends(site):
-    (new, ticks), (old, _) = scheduled(site), scheduled(site, f"{LAST.minute ^ 1} * * * *")
-    stale = send_tick(site, LAST - DAY)
-    site.set_checkpoint({"$waybill": {"unknownSince": 1}})
-    send_tick(site, LAST)
-    old.drain()
-    assert site.job(stale)["state"] == "succeeded" and site.counts()["scheduled"] == 0
+def test_an_old_tick_waits_for_a_worker_with_its_schedule(site):
+    new, ticks = scheduled(site)
+    echo_on(other := site.queue())
+    send_old_tick(site, LAST)
+    other.drain()
     site.call("groups/q/retry", {"all": True})
     new.drain()
-    assert ticks == [LAST] and site.counts()["scheduled"] == 3
+    assert ticks == [LAST]
 
 
-def test_a_yearly_schedule_plans_within_the_longest_delay(site):
-    queue, ticks = scheduled(site, "0 0 1 1 *")
-    send_tick(site, datetime(2020, 1, 1, tzinfo=timezone.utc))
-    queue.drain()
-    assert ticks and site.counts()["scheduled"] in (1, 2)
-
-
-def test_a_tick_waits_for_a_broker_without_using_attempts(stack, tmp_path):
-    site = Cluster(stack, tmp_path, brokers=2)
-    queue, ticks = scheduled(site)
-    tick = echo_on(queue).get(send_tick(site, LAST))
-    other = site.brokers[site.job(tick.id)["broker"] == "broker-0"]
-    other.kill()
-    site.work(queue)
-    reaches(tick, "snoozed")
-    assert not ticks
-    other.start()
-    until("the job runs", lambda: site.call("groups/q/retry", {"all": True}) and ticks)
-    assert reaches(tick, "succeeded").attempts == 1 and ticks == [LAST]
+def test_three_brokers_share_one_list_and_only_its_home_is_needed(stack, tmp_path):
+    site = Cluster(stack, tmp_path, brokers=3)
+    echo = echo_on(queue := site.queue())
+    queue.schedules.put("a", DAILY, echo.call(1))
+    home = int(site.job(queue.schedules.run("a"))["broker"][-1])
+    assert "a  " in site.admin("schedule list --queue q")
+    site.brokers[home - 1].kill()
+    queue.schedules.put("b", DAILY, echo.call(2))
+    site.brokers[home].kill()
+    site.brokers[home].start()
+    assert [schedule.name for schedule in queue.schedules.list()] == ["a", "b"]
 
 
 @pytest.mark.soak

@@ -9,11 +9,12 @@ import { Job } from "./job.js";
 import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
 import type { ProgressBox } from "./progress-box.js";
+import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
 import { Run } from "./run.js";
 import { ENDS_TAG, keepEnds } from "./saved-ends.js";
-import { type Schedule, TICK_PROPERTY, TICK_TAG } from "./schedule.js";
+import { declare, type Declared, OLD_TICK_TAG, TICK_PROPERTY } from "./schedule.js";
 import { UnknownArguments } from "./schema.js";
 import { pause } from "./time.js";
 import { traced } from "./trace.js";
@@ -28,7 +29,7 @@ const PROGRESS_INTERVAL_MS = 250;
 /** What the code has defined for a queue. */
 export interface Definitions {
   functions: Map<string, JobFunction<never, unknown>>;
-  schedules: Map<string, Schedule>;
+  schedules: Map<string, Declared>;
   jobHooks: Hook<Job>[];
   starts: Starts;
 }
@@ -106,7 +107,7 @@ export class Delivery extends Job {
   async run(): Promise<Outcome | undefined> {
     const { functions, schedules } = this.#source.definitions;
     const { tag = "", body } = this.#message;
-    if (tag === TICK_TAG) return this.#fire(schedules);
+    if (tag === OLD_TICK_TAG) return this.#handOverTick(schedules);
     if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
     const target = functions.get(tag);
     if (!target?.hasHandler) {
@@ -288,21 +289,22 @@ export class Delivery extends Job {
     this.#parentCheck = setTimeout(check, PARENT_CHECK_MS).unref();
   }
 
-  async #fire(schedules: Definitions["schedules"]): Promise<Outcome> {
-    for (const schedule of schedules.values()) {
-      const time = schedule.timeOf(this.#message.body);
-      if (time === undefined) continue;
-      try {
-        await schedule.fire(this.#queue, time);
-        return ["ack", {}];
-      } catch (error) {
-        this.#queue.connection.warnRarely(
-          `schedule ${schedule.name} is late, retrying: ${String(error)}`,
-        );
-        return ["nack", { count: false, delayMs: SNOOZE_MS }];
-      }
+  /** Lets the server send the jobs that a tick of 0.4.0 still stands for. */
+  async #handOverTick(schedules: Definitions["schedules"]): Promise<Outcome> {
+    const tick = decode(this.#message.body);
+    const name = isObject(tick) ? String(tick.schedule) : "";
+    if (!schedules.has(name)) return this.#leaveTickToOthers();
+    try {
+      await declare(this.#queue, schedules.values(), { tick });
+      return ["ack", {}];
+    } catch (error) {
+      this.#queue.connection.warnRarely(`schedule ${name} is late, retrying: ${String(error)}`);
+      return ["nack", { count: false, delayMs: SNOOZE_MS }];
     }
-    // Unlike a job, the tick of a schedule that is gone ends without a failure.
+  }
+
+  /** Unlike a job, the tick of a schedule that is gone ends without a failure. */
+  #leaveTickToOthers(): Outcome {
     if (Date.now() >= (this.#stored.state.unknownSince ??= Date.now()) + ROLLOUT_MS) {
       return ["ack", {}];
     }

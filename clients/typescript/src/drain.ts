@@ -67,7 +67,7 @@ export async function drain(
   }
 }
 
-/** Leaves alone the ticks of schedules, and the jobs that this code cannot run. */
+/** Leaves alone the jobs that this code cannot run. */
 async function skipDelays(queue: RemoteQueue, { functions }: Definitions): Promise<number> {
   const names = [...functions.values()]
     .filter((target) => target.hasHandler)

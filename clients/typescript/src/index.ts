@@ -19,6 +19,6 @@ export type { SendOptions } from "./message.js";
 export type { Transaction } from "./outbox.js";
 export { Queue, type QueueOptions, work } from "./queue.js";
 export type { Run } from "./run.js";
-export type { ScheduleOptions } from "./schedule.js";
+export type { PutScheduleOptions, Schedule, ScheduleOptions, Schedules } from "./schedule.js";
 export type { Status } from "./status.js";
 export type { WorkOptions } from "./worker/options.js";

@@ -17,7 +17,7 @@ import {
 import { isReload, type Origin, originOf } from "./origin.js";
 import type { Outbox } from "./outbox.js";
 import { RemoteQueue } from "./remote-queue.js";
-import { Schedule, type ScheduleOptions } from "./schedule.js";
+import { define, type ScheduleOptions, Schedules } from "./schedule.js";
 import type { Schema } from "./schema.js";
 import type { Status } from "./status.js";
 import type { WorkOptions } from "./worker/options.js";
@@ -64,6 +64,8 @@ const defaultClient = new Client();
 
 /** A job queue. Its first send or worker creates it on the server. */
 export class Queue {
+  /** Creates, lists, pauses, runs and deletes this queue's schedules at run time. */
+  readonly schedules: Schedules = new Schedules(this);
   readonly #client: Client;
   readonly #settings: object;
   readonly #definitions: Definitions = {
@@ -118,10 +120,15 @@ export class Queue {
     return defined;
   }
 
-  /** Lets this queue's workers send the call at each time of a cron expression with five fields. */
+  /**
+   * Defines a schedule that lasts as long as the queue's workers have it in their code.
+   *
+   * Call it before `work`, which throws `Rejected` if the server finds the expression invalid. For
+   * a schedule that any process makes at run time, use `schedules.put`.
+   */
   schedule(expression: string, call: Call, options: ScheduleOptions = {}): void {
     const { schedules } = this.#definitions;
-    const schedule = new Schedule(expression, call, options);
+    const schedule = define(this, expression, call, options);
     // eslint-disable-next-line @typescript-eslint/unbound-method -- It only marks a frame.
     if (!this.#claim(`schedule ${schedule.name}`, originOf(Queue.prototype.schedule))) {
       throw new TypeError(`${this.name} has two schedules named ${schedule.name}; give one a name`);

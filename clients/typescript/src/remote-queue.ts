@@ -11,6 +11,8 @@ const NEIGHBOURS_MAX = 100;
 /** A queue that sets none has that of its sidecar, which is this by default. */
 const JOB_TIMEOUT_MS = 3 * 3_600_000;
 
+export type Method = "GET" | "POST" | "PUT" | "DELETE";
+
 interface Description {
   apiLevel?: number;
   settings: { ordered?: boolean; retries?: number; jobTimeoutMs?: number };
@@ -98,6 +100,22 @@ export class RemoteQueue {
       const options = { waitMs: request.waitMs, signal };
       return (await this.connection.request<Response>(`${this.path}/receive`, request, options))
         .messages;
+    } catch (error) {
+      throw this.recreateAfter(error as Error);
+    }
+  }
+
+  /** Makes one try of a call about schedules. As a send does, it creates a missing queue. */
+  async callSchedules<Response>(
+    method: Method,
+    path: string,
+    body?: object,
+    signal?: AbortSignal,
+  ): Promise<Response> {
+    await this.create(signal);
+    try {
+      const address = `/queues/${this.name}/schedules${path}`;
+      return await this.connection.request<Response>(address, body, { method, signal });
     } catch (error) {
       throw this.recreateAfter(error as Error);
     }

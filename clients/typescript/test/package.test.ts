@@ -98,8 +98,10 @@ describe("the package", { concurrency: 2 }, () => {
       const expected = [...code.matchAll(/console\.log.*; \/\/ (.*)/g)].map((match) => match[1]);
       if (expected.length > 0) assert.deepEqual(output.trim().split("\n"), expected);
     }
-    await until(() => scene.sentIds("tick/report/").length >= 3);
-    await until(() => scene.sentIds("tick/clip/").length >= 3);
+    for (const name of ["report", "clip"]) {
+      const isListed = ({ body }: { body: string }) => body.includes(`"name":"${name}"`);
+      await until(() => scene.requests("/schedules").some(isListed));
+    }
     await Promise.all(workers.map((worker) => worker.stop()));
   });
 

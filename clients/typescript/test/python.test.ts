@@ -72,7 +72,7 @@ describe("the Python library", { concurrency: 2 }, () => {
       );
       await scene.sendTick("report", LAST);
       await run[first]("queue");
-      const times = scene.sentIds("tick/report/");
+      await scene.sendTick("report", LAST + 86_400_000);
       await run[second]("parts");
       await scene.act("retry");
       await scene.act("run");
@@ -82,10 +82,10 @@ describe("the Python library", { concurrency: 2 }, () => {
         `${second} a acme`,
         `${second} ü acme`,
       ]);
-      for (const time of times) {
-        assert.equal(await report.get(`cron/report/${time}`).result(), `${second} ${time}`);
+      for (const [day, language] of [first, second].entries()) {
+        const time = new Date(LAST + day * 86_400_000).toISOString().replace(".000", "");
+        assert.equal(await report.get(`cron/report/${time}`).result(), `${language} ${time}`);
       }
-      assert.deepEqual([times.length, scene.sentIds("tick/report/").length], [3, 6]);
     });
   }
 });

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { Fail, Queue, type ScheduleOptions } from "waybill-queue";
+import { Fail, type Queue, type ScheduleOptions } from "waybill-queue";
 import { range, standalone, until } from "./processes.js";
 import { reaches, Scene } from "./scene.js";
 
 const server = await standalone();
 const DAY_MS = 86_400_000;
-// A daily time that is half a day away, so that no tick comes due during a test.
+// A daily time that is half a day away, so that it does not come due during a test.
 const LAST = new Date(Date.now() - DAY_MS / 2).setUTCMinutes(0, 0, 0);
 const DAILY = `0 ${new Date(LAST).getUTCHours()} * * *`;
 
@@ -21,23 +21,59 @@ function daily(queue: Queue, options?: ScheduleOptions, days: number[] = []): nu
 }
 
 describe("a schedule", { concurrency: 4 }, () => {
-  it("runs each time once, whatever workers start and stop", async (t) => {
+  it("is managed at run time by any process, without a worker", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const { schedules } = queue;
+    const echo = queue.job("echo", ({ text }: { text: string }) => text);
+    const made = await schedules.put("digest:7", DAILY, echo.call({ text: "old" }));
+    assert.deepEqual(
+      made.next.map(Number),
+      [1, 2, 3].map((day) => LAST + day * DAY_MS),
+    );
+    assert.deepEqual((await schedules.pause("digest:7")).next, []);
+    assert.ok((await schedules.put("digest:7", DAILY, echo.call({ text: "new" }))).paused);
+    const run = echo.get(await schedules.run("digest:7"));
+    assert.equal(await queue.drain(), 1);
+    assert.equal(await run.result(), "new");
+    assert.deepEqual((await schedules.resume("digest:7")).next, made.next);
+    const listed = [];
+    for await (const schedule of schedules.list()) listed.push(schedule.lastJob);
+    assert.deepEqual(listed, [{ id: run.id, state: "succeeded" }]);
+    assert.equal(await schedules.delete("digest:7"), true);
+    assert.equal(await schedules.get("digest:7"), undefined);
+    await assert.rejects(schedules.run("digest:7"), { code: "SCHEDULE_NOT_FOUND" });
+  });
+
+  it("sends one job for a run whose response is lost", async (t) => {
     const scene = await Scene.open(t, server);
-    const days: number[] = [];
-    const start = () => {
-      const queue = scene.sameQueue();
-      daily(queue, {}, days);
-      return scene.work({ drainTimeoutMs: Infinity }, queue);
-    };
-    const stops = range(3).map(start);
-    await until(() => scene.requests("/batch").filter((it) => it.response.closed).length >= 3);
-    await Promise.all(stops.map((stop) => stop()));
-    assert.equal((await scene.act<{ jobs: number }>("run")).jobs, 3);
-    const stop = start();
-    await until(() => days.length >= 3);
-    await stop();
-    assert.deepEqual(days.sort(), [1, 2, 3]);
-    assert.equal((await scene.act<{ jobs: number }>("run")).jobs, 3);
+    await scene.queue.schedules.put("once", DAILY, scene.queue.job("report", () => 1).call());
+    scene.loses = ({ path }) => path.endsWith("/run") && scene.requests("/run").length === 1;
+    await scene.queue.schedules.run("once");
+    assert.deepEqual([scene.requests("/run").length, await scene.queue.drain()], [2, 1]);
+  });
+
+  it("in code is stated by its workers, and keeps its days", async (t) => {
+    const scene = await Scene.open(t, server);
+    const report = scene.queue.job("report", () => 1);
+    const forms = [
+      ["0 0 */2 * 1", "0 0 1-31/2 * 1"],
+      ["0 0 1 * */2", "0 0 1 * 0-6/2"],
+      ["0 0 */2 * *", "0 0 */2 * *"],
+      ["0 0 */2 * +1", "0 0 */2 * +1"],
+    ] as const;
+    for (const [n, [cron]] of forms.entries()) {
+      scene.queue.schedule(cron, report.call(), { name: `form-${n}` });
+    }
+    scene.work();
+    await until(() => scene.queue.schedules.get("form-3"));
+    const stated = [];
+    for await (const { cron, owner } of scene.queue.schedules.list()) stated.push([cron, owner]);
+    assert.deepEqual(
+      stated,
+      forms.map(([, cron]) => [cron, "code"]),
+    );
+    assert.match(scene.warnings.join(), /form-0 keeps its days as "0 0 1-31\/2 \* 1"/);
+    await assert.rejects(scene.queue.schedules.delete("form-0"), { code: "SCHEDULE_CONFLICT" });
   });
 
   for (const [missed, count] of [
@@ -45,7 +81,7 @@ describe("a schedule", { concurrency: 4 }, () => {
     ["all", 100],
     ["none", 0],
   ] as const) {
-    it(`with missed ${missed} runs ${count} after a long pause, and then as usual`, async (t) => {
+    it(`with missed ${missed} runs ${count} for old ticks after a long pause`, async (t) => {
       const scene = await Scene.open(t, server);
       const days = daily(scene.queue, { missed });
       for (const day of [-400, -399, -398]) await scene.sendTick("report", LAST + day * DAY_MS);
@@ -54,12 +90,10 @@ describe("a schedule", { concurrency: 4 }, () => {
         days.sort((a, b) => b - a),
         range(count).map((n) => 0 - n),
       );
-      assert.equal(scene.sentIds("tick/").length, 3);
-      assert.match(scene.warnings.join(), /is late, and skips/);
     });
   }
 
-  it("skips a time while the last job is unfinished", async (t) => {
+  it("sends to another queue, and skips a time while the last job is unfinished", async (t) => {
     const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
     scene.queue.schedule(DAILY, other.queue.job("report", () => 1).call(), { overlap: "skip" });
     for (const days of [[1, 2], [3]]) {
@@ -69,74 +103,36 @@ describe("a schedule", { concurrency: 4 }, () => {
     }
   });
 
-  it("loses no tick to an old worker or to an outage", async (t) => {
+  it("loses no old tick to a worker without it or to an outage", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0, ordered: true });
     await scene.queue.drain();
     await scene.sendTick("report", LAST);
     assert.equal(await scene.queue.drain(), 1);
     const days = daily(scene.queue);
     for (const isDown of [true, false]) {
-      scene.refuses = ({ path }) => isDown && path.endsWith("/batch");
+      scene.refuses = ({ path }) => isDown && path.endsWith("/schedules");
       await scene.act("retry");
       await scene.queue.drain();
       assert.deepEqual(days, isDown ? [] : [0]);
     }
   });
 
-  it("ends once its time has changed, and resumes when it is restored", async (t) => {
+  it("drops an old tick that no worker has known for long", async (t) => {
     const scene = await Scene.open(t, server);
-    const report = scene.queue.job("report");
-    scene.queue.schedule(`3${DAILY}`, report.call());
-    const tick = report.get(await scene.sendTick("report", LAST));
+    const tick = scene.queue.job("report").get(await scene.sendTick("report", LAST));
     await scene.outlastRollout();
     await until(() => scene.queue.drain());
     await reaches(tick, "succeeded");
-    assert.deepEqual(scene.sentIds(""), []);
-    const restored = scene.sameQueue();
-    const days = daily(restored);
-    scene.work({}, restored);
-    await until(async () => (await scene.act<{ jobs: number }>("run")).jobs);
-    await until(() => days.length);
   });
 
-  it("is refused at once if it is invalid", () => {
-    const queue = new Queue("offline");
-    const call = queue.job("report").call();
-    assert.throws(() => queue.schedule("0 0 30 2 *", call), /never fires/);
+  it("is refused if it is invalid", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const call = queue.job("report", () => 1).call();
     assert.throws(() => queue.schedule("* * * * * *", call), /five fields/);
-    assert.throws(() => queue.schedule("61 * * * *", call), /minute/);
     assert.throws(() => queue.schedule(DAILY, call, { timezone: "Mars/Olympus" }), /Mars/);
-    queue.schedule(DAILY, call);
+    await assert.rejects(queue.schedules.put("s", "61 * * * *", call), /invalid cron/);
+    queue.schedule("0 0 30 2 *", call);
     assert.throws(() => queue.schedule(DAILY, call), /two schedules/);
+    await assert.rejects(queue.work({ signal: t.signal }), /never fires/);
   });
-});
-
-describe("a change of the clocks", () => {
-  for (const [timezone, expression, dayStart, hours, first, count] of [
-    ["Europe/Berlin", "30 2 * * *", "2021-03-27T23:00Z", 23, "2021-03-28T01:00Z", 1],
-    ["Europe/Berlin", "30 2 * * *", "2021-10-30T22:00Z", 25, "2021-10-31T00:30Z", 1],
-    ["Europe/Berlin", "*/30 * * * *", "2021-03-27T23:00Z", 23, "2021-03-27T23:00Z", 46],
-    ["Europe/Berlin", "*/30 * * * *", "2021-10-30T22:00Z", 25, "2021-10-30T22:00Z", 50],
-    ["America/Santiago", "0 0 * * *", "2021-09-05T04:00Z", 23, "2021-09-05T04:00Z", 1],
-  ] as const) {
-    it(`gives "${expression}" in ${timezone} ${count} runs from ${first}`, async (t) => {
-      // For the server these ticks are due, so the worker passes through the day at once.
-      t.mock.method(Date, "now", () => Date.parse(dayStart) - 1);
-      const scene = await Scene.open(t, server);
-      scene.queue.schedule(expression, scene.queue.job("report", () => 1).call(), { timezone });
-      scene.work();
-      const dayEnd = Date.parse(dayStart) + hours * 3_600_000;
-      const times = () =>
-        scene
-          .sentIds("cron/report/")
-          .map((time) => Date.parse(time))
-          .sort();
-      const ofDay = () => times().filter((time) => time < dayEnd);
-      await until(() => ofDay().length >= count && times().length > ofDay().length + 3);
-      assert.deepEqual(
-        ofDay(),
-        range(count).map((n) => Date.parse(first) + n * 1_800_000),
-      );
-    });
-  }
 });

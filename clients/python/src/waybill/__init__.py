@@ -9,6 +9,7 @@ from ._job import Job
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped
 from ._queue import Queue, awork, work
 from ._run import Run
+from ._schedule import Schedule, Schedules
 from ._wire import Status
 
 __all__ = [
@@ -24,6 +25,8 @@ __all__ = [
     "Rejected",
     "RetryAfter",
     "Run",
+    "Schedule",
+    "Schedules",
     "Send",
     "Snooze",
     "Status",

@@ -14,12 +14,12 @@ from . import _depth, _hooks, _join, _saved_ends, _trace
 from ._call import Definition
 from ._channel import Report
 from ._delivery import Delivery
-from ._errors import Rejected, is_invalid
+from ._errors import Error, Rejected, is_invalid
 from ._interrupts import Interruptible
 from ._job import Job, StopReason
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped, meaning_of, nack_for
 from ._registry import Registry
-from ._schedule import TICK_PROPERTY, TICK_TAG, read_time
+from ._schedule import OLD_TICK_TAG, TICK_PROPERTY, declare, read_time
 from ._signature import UnknownArgument
 from ._threads import Threads
 from ._wire import Fields, log, printable
@@ -74,8 +74,8 @@ class Attempt:
     async def run(self, registry: Registry, threads: Threads) -> Outcome | None:
         """Returns None for a job that the end of the session will release."""
         try:
-            if self._tag == TICK_TAG:
-                return await self._tick(registry)
+            if self._tag == OLD_TICK_TAG:
+                return await self._hand_over_tick(registry)
             if self._tag == _saved_ends.TAG:
                 await _saved_ends.keep(self.delivery.channel, self._message)
                 return "ack", {}
@@ -197,12 +197,16 @@ class Attempt:
             await asyncio.sleep(PARENT_CHECK_S)
             await self._check_parent()
 
-    async def _tick(self, registry: Registry) -> Outcome:
+    async def _hand_over_tick(self, registry: Registry) -> Outcome:
+        """Lets the server send the jobs that a tick of 0.4.0 still stands for."""
         tick = decode(self._message.body or "")
-        schedule, at = registry.schedules.get(tick["schedule"]), read_time(tick["at"])
-        if not (schedule and schedule.has(at)):
+        if tick["schedule"] not in registry.schedules:
             return self._unknown_tick(f"schedule {tick['schedule']!r} at {tick['at']}")
-        await schedule.fire(self.delivery.channel, at)
+        try:
+            await declare(self.delivery.channel, registry.schedules, tick=tick)
+        except Error as error:
+            log.warning("cannot send the job of schedule %s: %s; retrying", tick["schedule"], error)
+            raise Snooze(UNKNOWN_SNOOZE_S) from error
         return "ack", {}
 
     def _unknown(self, what: str) -> Outcome:

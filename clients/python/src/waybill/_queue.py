@@ -1,6 +1,5 @@
 """A job queue as the application declares it."""
 
-import datetime
 import functools
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -11,7 +10,7 @@ from msgspec.json import encode
 
 from . import _client, _hooks, _manage, _work
 from ._blocking import run_blocking
-from ._call import Call, check_call
+from ._call import Call
 from ._channel import Channel, QueueSpec
 from ._client import Client
 from ._drainer import Drain, Drainer
@@ -20,7 +19,7 @@ from ._hooks import Send
 from ._job import Job
 from ._manage import State
 from ._registry import Registry
-from ._schedule import Missed, Overlap, Schedule
+from ._schedule import Missed, Overlap, Schedules, settings_of
 from ._threads import Threads
 from ._transport import block
 from ._wire import Duration, Fields, Status, check_name, check_queue_name, millis, present
@@ -155,6 +154,11 @@ class Queue:
         self._registry.add_hook(self._registry.hooks.around_send, hook)
         return hook
 
+    @property
+    def schedules(self) -> Schedules:
+        """Creates, lists, pauses, runs and deletes this queue's schedules at run time."""
+        return Schedules(self._spec.name, self._channel)
+
     def schedule(
         self,
         cron: str,
@@ -165,7 +169,10 @@ class Queue:
         missed: Missed = "latest",
         name: str | None = None,
     ) -> None:
-        """Lets this queue's workers send one job at each planned time. Call it before `work`.
+        """Defines a schedule that lasts as long as the queue's workers have it in their code.
+
+        Call it before `work`, which raises `Rejected` if the server finds the expression invalid.
+        For a schedule that any process makes at run time, use `schedules.put`.
 
         Args:
             cron: Minute, hour, day, month and weekday.
@@ -175,17 +182,16 @@ class Queue:
             missed: Which times run after a pause: the "latest", "all" up to 100, or "none".
             name: Tells several schedules of one function apart.
         """
-        check_call(call)
+        settings = settings_of(self._spec.name, cron, call, timezone, overlap, missed)
         name = check_name(call._function._name if name is None else name)
-        if (queue := call._function._queue.name) != self._spec.name:
-            raise ValueError(f"the function belongs to queue {queue}; schedule it there")
         if name in self._registry.schedules:
             raise ValueError(f"there is a schedule {name} already; give this one a name=")
         try:
-            zone = datetime.timezone.utc if timezone == "UTC" else ZoneInfo(timezone)
+            if timezone != "UTC":
+                ZoneInfo(timezone)
         except ZoneInfoNotFoundError:
             raise ValueError(f"unknown time zone {timezone}; check it, or install tzdata") from None
-        self._registry.schedules[name] = Schedule(name, cron, zone, call._message, overlap, missed)
+        self._registry.schedules[name] = settings
 
     def work(
         self,

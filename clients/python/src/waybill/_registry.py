@@ -13,8 +13,8 @@ from ._call import Definition
 from ._channel import QueueSpec
 from ._client import Client
 from ._hooks import Hook, Hooks
-from ._schedule import Schedule
 from ._threads import Threads
+from ._wire import Fields
 
 # While a child process imports the application: the registries that have got functions.
 loading: "list[Registry] | None" = None
@@ -50,7 +50,7 @@ class Registry:
     def __init__(self, client: Client, queue: QueueSpec) -> None:
         self.client, self.queue = client, queue
         self.functions: dict[str, Definition[Any]] = {}
-        self.schedules: dict[str, Schedule] = {}
+        self.schedules: dict[str, Fields] = {}
         self.hooks = Hooks()
         # By a function's name, or by the id of a hook.
         self._sources: dict[str | int, Source] = {}

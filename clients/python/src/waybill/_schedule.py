@@ -1,117 +1,267 @@
-"""Schedules without a leader: a tick is a delayed job, whose id is its planned time."""
+"""Schedules, which the server holds and fires."""
 
 import asyncio
-import itertools
-from collections.abc import Iterator
+import os
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone, tzinfo
-from typing import Literal
+from datetime import datetime, timezone
+from typing import Any, Literal
+from urllib.parse import quote, urlencode
 
-from cronsim import CronSim, CronSimError
+import msgspec
 
+from . import _manage
+from ._call import Call, check_call
 from ._channel import Channel
-from ._codec import dumps
-from ._errors import Error
-from ._outcomes import Snooze
-from ._wire import Fields, log, millis
+from ._errors import Error, Rejected, is_invalid, is_queue_missing
+from ._transport import block
+from ._wire import Fields, log, present
 
-TICK_TAG, TICK_PROPERTY = "waybill.tick", "waybill-tick"
-TICKS_AHEAD, MISSED_MAX = 3, 100
-PLAN_INTERVAL_S, RETRY_S = 300, 10
-DELAY_MAX, ON_TIME, SECOND = timedelta(days=366), timedelta(minutes=5), timedelta(seconds=1)
+TICK_PROPERTY = "waybill-tick"
+# The libraries of 0.4.0 stored each planned time as a job with this tag, up to a year ahead.
+OLD_TICK_TAG = "waybill.tick"
+LIST_INTERVAL_S, RETRY_S = 60, 10
+PAGE_SCHEDULES = 500
 
 Overlap = Literal["allow", "skip"]
 Missed = Literal["latest", "all", "none"]
 
 
-def write_time(time: datetime) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ")
+@dataclass(frozen=True, kw_only=True)
+class Schedule:
+    """A schedule as the server has it. The result of a change has nothing about jobs.
+
+    Attributes:
+        owner: Where it is defined: by a call or a command, in workers' code, or in a JobQueue.
+        next: The next three planned times in UTC, unless it is paused.
+        function: The name of the function that its jobs call.
+        last_job: The id of its newest job.
+        last_state: The state of that job, if the server still knows it.
+        error: Why it is late.
+    """
+
+    name: str
+    cron: str
+    timezone: str
+    overlap: Overlap
+    missed: Missed
+    paused: bool
+    owner: Literal["api", "code", "operator"]
+    next: list[datetime]
+    function: str | None = None
+    last_job: str | None = None
+    last_state: str | None = None
+    error: str | None = None
+
+
+def read_schedule(fields: Fields) -> Schedule:
+    last = fields.get("lastJob", {})
+    names = ("name", "cron", "timezone", "overlap", "missed", "paused", "owner")
+    return Schedule(
+        **{name: fields[name] for name in names},
+        next=[datetime.fromtimestamp(ms / 1000, timezone.utc) for ms in fields["next"]],
+        function=fields.get("job", {}).get("tag"),
+        last_job=last.get("messageId"),
+        last_state=last.get("state"),
+        error=fields.get("error"),
+    )
 
 
 def read_time(text: str) -> datetime:
     return datetime.fromisoformat(text.replace("Z", "+00:00")).astimezone(timezone.utc)
 
 
-@dataclass
-class Schedule:
-    name: str
-    cron: str
-    zone: tzinfo
-    message: Fields
-    overlap: Overlap
-    missed: Missed
+def settings_of(
+    queue: str, cron: str, call: Call[object], zone: str, overlap: Overlap, missed: Missed
+) -> Fields:
+    """Checks what needs no server, and returns the definition as the server takes it."""
+    check_call(call)
+    job = call._message
+    if (other := call._function._queue.name) != queue:
+        raise ValueError(f"the function belongs to queue {other}; schedule it there")
+    if overlap not in ("allow", "skip") or missed not in ("latest", "all", "none"):
+        raise ValueError("overlap must be allow or skip, and missed latest, all or none")
+    if overlap == "skip" and (missed == "all" or "uniqueKey" in job):
+        raise ValueError('overlap="skip" would defeat missed="all" or a unique_key; choose one')
+    if "messageId" in job:
+        raise ValueError("a schedule gives each job an id; leave out the option id")
+    if len(cron.split()) != 5:
+        raise ValueError(f"{cron!r} needs five fields: minute, hour, day, month, weekday")
+    return {"cron": cron, "timezone": zone, "overlap": overlap, "missed": missed, "job": job}
 
-    def __post_init__(self) -> None:
-        if self.overlap not in ("allow", "skip") or self.missed not in ("latest", "all", "none"):
-            raise ValueError("overlap must be allow or skip, and missed latest, all or none")
-        if self.overlap == "skip" and (self.missed == "all" or "uniqueKey" in self.message):
-            raise ValueError('overlap="skip" would defeat missed="all" or a unique_key; choose one')
-        if "messageId" in self.message:
-            raise ValueError("a schedule gives each job an id; leave out the option id")
-        if len(self.cron.split()) != 5:
-            raise ValueError(f"{self.cron!r} needs five fields: minute, hour, day, month, weekday")
+
+async def call(channel: Channel, method: str, path: str, body: Fields | None = None) -> Fields:
+    """Makes one try. As a send does, it creates a queue that is missing."""
+    await channel.declare()
+    data = b"" if body is None else msgspec.json.encode(body)
+    try:
+        path = f"queues/{channel.queue.name}/schedules{path}"
+        return await channel.transport.call(method, path, data)
+    except Rejected as error:
+        if is_queue_missing(error):
+            raise channel._note_missing(error) from None
+        raise
+
+
+async def declare(channel: Channel, schedules: Mapping[str, Fields], **more: Any) -> list[str]:
+    """Makes one try to state all schedules of this code, and returns the server's warnings."""
+    listed = [{"name": name, "settings": settings} for name, settings in schedules.items()]
+    return list((await call(channel, "PUT", "", {"schedules": listed, **more}))["warnings"])
+
+
+async def keep_declared(channel: Channel, schedules: Mapping[str, Fields]) -> None:
+    """Repeats a worker's list. An empty one matters too: it ends the schedules of older code."""
+    is_start = True
+    logged: list[str] = []
+    while True:
+        pause_s = LIST_INTERVAL_S
         try:
-            if not any(self.times_after(datetime.now(timezone.utc))):
-                raise CronSimError("it never fires")
-        except CronSimError as error:
-            raise ValueError(f"invalid cron expression {self.cron!r}: {error}") from None
-
-    def times_after(self, start: datetime) -> Iterator[datetime]:
-        for local in CronSim(self.cron, start.astimezone(self.zone)):
-            # In an hour that is repeated, the first result can be in the past.
-            if (time := local.astimezone(timezone.utc)) > start:
-                yield time
-
-    def has(self, time: datetime) -> bool:
-        return next(self.times_after(time - SECOND), None) == time
-
-    def due(self, tick: datetime, now: datetime) -> list[datetime]:
-        """Returns the times from a tick's until now that get a job."""
-        wanted, span = MISSED_MAX if self.missed == "all" else 1, ON_TIME
-        while True:  # It looks back no further than needed, since a tick may be months late.
-            start = max(tick - SECOND, now - span)
-            times = list(itertools.takewhile(lambda it: it <= now, self.times_after(start)))
-            if len(times) >= wanted or start < tick or self.missed == "none":
-                return times[-wanted:]
-            span *= 4
-
-    async def keep_planned(self, channel: Channel) -> None:
-        while True:
-            try:
-                await self._plan(channel, datetime.now(timezone.utc))
-                await asyncio.sleep(PLAN_INTERVAL_S)
-            except Error as error:
-                log.warning("cannot plan schedule %s: %s; retrying", self.name, error)
-                await asyncio.sleep(RETRY_S)
-
-    async def fire(self, channel: Channel, tick: datetime) -> None:
-        now = max(datetime.now(timezone.utc), tick)
-        times = self.due(tick, now)
-        try:
-            await self._plan(channel, now)
-            await channel.send_once([self._job(write_time(time)) for time in times])
+            warnings = await declare(channel, schedules, start=is_start)
+            is_start = False
         except Error as error:
-            log.warning("cannot send the job of schedule %s: %s; retrying", self.name, error)
-            raise Snooze(RETRY_S) from error
-        if tick not in times:
-            until = write_time(times[0] if times else now)
-            log.warning("schedule %s skips from %s to %s", self.name, write_time(tick), until)
+            if schedules and isinstance(error, Rejected) and is_invalid(error):
+                raise
+            warnings = []
+            if schedules:
+                warnings = [
+                    f"cannot state the schedules of {channel.queue.name}: {error}; retrying"
+                ]
+                pause_s = RETRY_S
+        for warning in warnings:
+            if warning not in logged:
+                log.warning("%s", warning)
+        logged = warnings
+        await asyncio.sleep(pause_s)
 
-    async def _plan(self, channel: Channel, now: datetime) -> None:
-        urgent = {} if (await channel.declare()).get("ordered") else {"priority": 9}
-        times = itertools.islice(self.times_after(now), TICKS_AHEAD)
-        await channel.send_once([self._tick(it) | urgent for it in times if it - now <= DELAY_MAX])
 
-    def _tick(self, time: datetime) -> Fields:
-        return {
-            "messageId": f"tick/{self.name}/{write_time(time)}",
-            "tag": TICK_TAG,
-            "body": dumps({"schedule": self.name, "at": write_time(time)}),
-            "deliverAt": millis(time.timestamp()),
-        }
+class Schedules:
+    """The schedules of a queue. Any process can change them, and they fire without a worker.
 
-    def _job(self, time: str) -> Fields:
-        unique = {"uniqueKey": f"cron/{self.name}"} if self.overlap == "skip" else {}
-        properties = self.message.get("properties", {}) | {TICK_PROPERTY: time}
-        own = {"messageId": f"cron/{self.name}/{time}", "properties": properties}
-        return self.message | unique | own
+    `pause`, `resume` and `run` raise `Rejected` with the code `SCHEDULE_NOT_FOUND` for an unknown
+    name. `put` and `delete` raise `SCHEDULE_CONFLICT` for a schedule of code or of a JobQueue.
+    """
+
+    def __init__(self, queue: str, channel: Callable[[bool], Channel]) -> None:
+        self._queue = queue
+        self._channel = channel
+
+    def put(
+        self,
+        name: str,
+        cron: str,
+        call: Call[object],
+        *,
+        timezone: str = "UTC",
+        overlap: Overlap = "allow",
+        missed: Missed = "latest",
+        paused: bool | None = None,
+    ) -> Schedule:
+        """Creates or replaces a schedule. It lasts until it is deleted.
+
+        The arguments are those of `Queue.schedule`. Without `paused`, a pause stays as it is.
+        """
+        body = settings_of(self._queue, cron, call, timezone, overlap, missed)
+        return read_schedule(block(self._ask(True, "PUT", name, "", body | present(paused=paused))))
+
+    async def aput(
+        self,
+        name: str,
+        cron: str,
+        call: Call[object],
+        *,
+        timezone: str = "UTC",
+        overlap: Overlap = "allow",
+        missed: Missed = "latest",
+        paused: bool | None = None,
+    ) -> Schedule:
+        """Like `put`, for asyncio."""
+        body = settings_of(self._queue, cron, call, timezone, overlap, missed)
+        return read_schedule(await self._ask(False, "PUT", name, "", body | present(paused=paused)))
+
+    def get(self, name: str) -> Schedule | None:
+        """Returns a schedule, or None if there is none of this name."""
+        return block(self._get(True, name))
+
+    async def aget(self, name: str) -> Schedule | None:
+        """Like `get`, for asyncio."""
+        return await self._get(False, name)
+
+    def list(self) -> Generator[Schedule, None, None]:
+        """Yields all schedules by name, also those of code and of a JobQueue."""
+        return _manage.iterate(self._list(True))
+
+    def alist(self) -> AsyncGenerator[Schedule, None]:
+        """Like `list`, for `async for`."""
+        return self._list(False)
+
+    def pause(self, name: str) -> Schedule:
+        """Lets the planned times pass without a job."""
+        return read_schedule(block(self._ask(True, "POST", name, "/pause")))
+
+    async def apause(self, name: str) -> Schedule:
+        """Like `pause`, for asyncio."""
+        return read_schedule(await self._ask(False, "POST", name, "/pause"))
+
+    def resume(self, name: str) -> Schedule:
+        """Sends jobs again, from the next planned time on."""
+        return read_schedule(block(self._ask(True, "POST", name, "/resume")))
+
+    async def aresume(self, name: str) -> Schedule:
+        """Like `resume`, for asyncio."""
+        return read_schedule(await self._ask(False, "POST", name, "/resume"))
+
+    def run(self, name: str) -> str:
+        """Sends the job now, and returns its id. The planned times stay as they are.
+
+        With `overlap="skip"`, it returns the id of an unfinished job instead, if there is one.
+        """
+        return block(self._run(True, name))
+
+    async def arun(self, name: str) -> str:
+        """Like `run`, for asyncio."""
+        return await self._run(False, name)
+
+    def delete(self, name: str) -> bool:
+        """Deletes a schedule, and none of its jobs. Returns False if there was none."""
+        return bool(block(self._ask(True, "DELETE", name))["deleted"])
+
+    async def adelete(self, name: str) -> bool:
+        """Like `delete`, for asyncio."""
+        return bool((await self._ask(False, "DELETE", name))["deleted"])
+
+    async def _ask(
+        self, is_blocking: bool, method: str, name: str, verb: str = "", body: Fields | None = None
+    ) -> Fields:
+        if not isinstance(name, str) or not name:
+            raise TypeError(f"the name of a schedule must be a text, not {name!r}")
+        channel = self._channel(is_blocking)
+        path = f"/{quote(name, safe='')}{verb}"
+        return await channel.repeat(lambda: call(channel, method, path, body), channel.timeout)
+
+    async def _get(self, is_blocking: bool, name: str) -> Schedule | None:
+        try:
+            return read_schedule(await self._ask(is_blocking, "GET", name))
+        except Rejected as error:
+            if error.code == "SCHEDULE_NOT_FOUND":
+                return None
+            raise
+
+    async def _run(self, is_blocking: bool, name: str) -> str:
+        # With its own id, a repeated call sends no second job.
+        body = {"messageId": os.urandom(16).hex()}
+        return str((await self._ask(is_blocking, "POST", name, "/run", body))["messageId"])
+
+    async def _list(self, is_blocking: bool) -> AsyncGenerator[Schedule, None]:
+        channel = self._channel(is_blocking)
+        cursor = None
+
+        async def ask() -> Fields:
+            query = urlencode(present(max=PAGE_SCHEDULES, cursor=cursor))
+            return await call(channel, "GET", f"?{query}")
+
+        while True:
+            page = await channel.repeat(ask, channel.timeout)
+            for fields in page["schedules"]:
+                yield read_schedule(fields)
+            if not (cursor := page.get("next")):
+                return

@@ -18,6 +18,7 @@ from ._job import StopReason
 from ._keeper_wire import Event
 from ._message import Message
 from ._outcomes import STUCK, Snooze, nack_for
+from ._schedule import keep_declared
 from ._session import Keeper
 from ._wire import log
 
@@ -142,8 +143,7 @@ class Worker:
             log.log(
                 level, "worker %s works on queue %s", feed.session.name, feed.channel.queue.name
             )
-            for schedule in feed.registry.schedules.values():
-                self._spawn(schedule.keep_planned(feed.channel))
+            self._spawn(keep_declared(feed.channel, feed.registry.schedules))
         for session, slots in self._receiver.slots_by_session.items():
             for _ in range(min(math.ceil(slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
                 self._spawn(self._receiver.run(session))

@@ -4,6 +4,7 @@ import { isQueueMissing, Rejected, Stopped, WaybillError } from "../errors.js";
 import { randomId } from "../message.js";
 import type { RemoteQueue } from "../remote-queue.js";
 import { newReports, type Outcome, settle } from "../reports.js";
+import { keepDeclared } from "../schedule.js";
 import { pause, TIMER_MS_MAX } from "../time.js";
 import type * as wire from "../wire.js";
 import type { SessionEvent } from "./keeper-messages.js";
@@ -21,7 +22,7 @@ const EXIT_MS = 2000;
 /** A report to a broker that is down must not hold up the jobs of the others. */
 const REPORT_WAIT_MS = 1000;
 const STOP_BEFORE_END_MS = 15_000;
-const PLAN_INTERVAL_MS = 300_000;
+const REFRESH_INTERVAL_MS = 300_000;
 const IDLE_WAIT_MS_MIN = 100;
 const RELEASE: Outcome = ["nack", { count: false, delayMs: 0 }];
 
@@ -128,13 +129,11 @@ export class Worker {
     await this.#runner.start();
     if (this.#state !== "starting") return;
     for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
+    for (const { queue, definitions } of this.#sources) {
+      keepDeclared(queue, definitions.schedules, signal).catch(this.#fail);
+    }
     while (!signal.aborted) {
-      for (const { queue, definitions } of this.#sources) {
-        for (const schedule of definitions.schedules.values()) {
-          await queue.connection.repeat(() => schedule.plan(queue), signal);
-        }
-      }
-      await pause(PLAN_INTERVAL_MS, signal);
+      await pause(REFRESH_INTERVAL_MS, signal);
       for (const { queue } of this.#sources) void queue.refreshSettings(signal);
     }
   }
