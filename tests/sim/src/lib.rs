@@ -24,6 +24,7 @@ pub mod report;
 mod reports;
 pub mod rng;
 pub mod run;
+mod schedules;
 pub mod scripts;
 pub mod sidecar;
 pub mod sim;

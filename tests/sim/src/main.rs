@@ -40,6 +40,9 @@ struct Args {
     /// Run long outages of sidecar and broker, under workers that live, finish or die.
     #[arg(long, conflicts_with_all = ["objects", "mixes"])]
     outages: bool,
+    /// Run schedules on one or three brokers, under crashes, takeovers and scale-downs.
+    #[arg(long, conflicts_with_all = ["objects", "mixes", "outages", "script", "bug"])]
+    schedules: bool,
     /// Run a scripted situation, in which the seed draws only delays.
     #[arg(long, conflicts_with_all = ["objects", "mixes", "outages"])]
     script: Option<Script>,
@@ -72,6 +75,8 @@ impl Args {
             Family::Script(script)
         } else if self.outages {
             Family::Outages
+        } else if self.schedules {
+            Family::Schedules
         } else if self.mixes {
             Family::Mixes
         } else if self.objects {
@@ -190,6 +195,9 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
     command.args(args.objects.then_some("--objects"));
     command.args(args.outages.then_some("--outages"));
     command.args(args.mixes.then_some("--mixes"));
+    if args.schedules {
+        command.arg("--schedules");
+    }
     if let Some(name) = args.script.and_then(|script| script.to_possible_value()) {
         command.args(["--script", name.get_name()]);
     }
@@ -209,6 +217,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         Family::Objects => "objects-",
         Family::Mixes => "mixes-",
         Family::Outages => "outages-",
+        Family::Schedules => "schedules-",
         Family::Script(_) => "script-",
     };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));

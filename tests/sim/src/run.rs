@@ -38,6 +38,8 @@ pub enum Family {
     Mixes,
     /// Long outages under workers of every kind.
     Outages,
+    /// Schedules under crashes, takeovers and scale-downs.
+    Schedules,
     /// One scripted situation.
     Script(Script),
 }
@@ -60,6 +62,7 @@ pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
             Family::Objects => runtime.block_on(crate::objects::live(seed, bug, &dir)),
             Family::Mixes => runtime.block_on(crate::mixes::live(seed, bug, &dir)),
             Family::Outages => runtime.block_on(crate::outages::live(seed, bug, &dir)),
+            Family::Schedules => runtime.block_on(crate::schedules::live(seed, &dir)),
             Family::Script(script) => runtime.block_on(scripts::live(script, seed, bug, &dir)),
             Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };
