@@ -134,6 +134,7 @@ STAGES: dict[str, Measure] = {
     "sync": sync,
     "leases": lambda site: leases.leases(site.effort, site.is_alone),
     "sessions": lambda site: programs.sessions(site.effort),
+    "schedules": lambda site: programs.schedules(site.effort),
     "postgresql": lambda site: programs.postgresql(site.effort),
     "objects": lambda site: programs.objects(site.effort),
     "long-log": lambda site: programs.long_log(site.effort),

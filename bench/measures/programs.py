@@ -42,6 +42,11 @@ def sessions(effort: Effort) -> Stage:
     return rows_of("sessions", "sessions", *options)
 
 
+def schedules(effort: Effort) -> Stage:
+    counts = f"--idle={round(100_000 * effort.queued)}", f"--burst={round(10_000 * effort.queued)}"
+    return rows_of("schedules", "schedules", *counts, f"--seconds={effort.idle_s}")
+
+
 def river(effort: Effort) -> Stage:
     options = f"--rounds={effort.rounds}", f"--jobs={round(50_000 * effort.queued)}"
     return rows_of("river", "postgresql", "jobs", *options)

@@ -97,6 +97,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
         "waiting": """A waiting consumer has a connection, a telemetry stream, a heartbeat every
             10 s and a long poll of 20 s. The figures are the sidecar's.""",
         "sessions": "An idle session has an open stream and a waiting receive.",
+        "schedules": "The rows of `schedules` name the number of brokers, which sync each write.",
     },
     "Memory and start": {
         "churn": """A round of `churn` creates a topic and a group in `standalone`, sends and
