@@ -1,10 +1,8 @@
 //! The size and the keys of a terminal, and whether a person is at it.
-//!
-//! `stty` does the work. Without it, the size is 80 × 24 and a key needs Enter.
 
 use std::io::{IsTerminal, Read};
-use std::process::{Command, Stdio};
 
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use tokio::sync::oneshot;
 
 /// The size of a screen, in characters.
@@ -22,43 +20,45 @@ pub(crate) fn is_typed() -> bool {
     waybill_ops::platform::leads_group()
 }
 
-fn stty(terminal: impl Into<Stdio>, arguments: &[&str]) -> Option<String> {
-    let done = Command::new("stty").args(arguments).stdin(terminal).output().ok()?;
-    done.status.success().then(|| String::from_utf8_lossy(&done.stdout).trim().to_owned())
+/// Returns the size of the terminal at standard output, or 80 × 24.
+pub(crate) fn size() -> Size {
+    match termios::tcgetwinsize(std::io::stdout()) {
+        Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
+            Size { columns: size.ws_col.into(), rows: size.ws_row.into() }
+        }
+        _ => Size { columns: 80, rows: 24 },
+    }
 }
 
-/// Returns the size of the terminal at standard output.
-pub(crate) fn size() -> Size {
-    let reported = || {
-        let text = stty(std::io::stdout(), &["size"])?;
-        let (rows, columns) = text.split_once(' ')?;
-        Some(Size { columns: columns.parse().ok()?, rows: rows.parse().ok()? })
-    };
-    reported()
-        .filter(|size| size.columns > 0 && size.rows > 0)
-        .unwrap_or(Size { columns: 80, rows: 24 })
+fn set_modes(modes: &Termios) {
+    // The terminal may have been closed.
+    let _closed = termios::tcsetattr(std::io::stdin(), OptionalActions::Drain, modes);
 }
 
 /// Keeps the terminal at standard input from showing typed keys, until it is dropped.
 pub(crate) struct Keys {
-    saved: Option<String>,
+    saved: Option<Termios>,
 }
 
 impl Keys {
     /// Passes on each key at once.
     pub(crate) fn open() -> Self {
-        Self::with(&["-icanon", "-echo", "min", "1"])
+        Self::with(|modes| {
+            modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+            modes.special_codes[SpecialCodeIndex::VMIN] = 1;
+        })
     }
 
     /// Passes on whole lines, for a secret.
     pub(crate) fn hidden() -> Self {
-        Self::with(&["-echo"])
+        Self::with(|modes| modes.local_modes.remove(LocalModes::ECHO))
     }
 
-    fn with(modes: &[&str]) -> Self {
-        let saved = stty(Stdio::inherit(), &["-g"]);
-        if saved.is_some() {
-            stty(Stdio::inherit(), modes);
+    fn with(change: impl FnOnce(&mut Termios)) -> Self {
+        let saved = termios::tcgetattr(std::io::stdin()).ok();
+        if let Some(mut modes) = saved.clone() {
+            change(&mut modes);
+            set_modes(&modes);
         }
         Self { saved }
     }
@@ -83,7 +83,7 @@ impl Keys {
 impl Drop for Keys {
     fn drop(&mut self) {
         if let Some(saved) = &self.saved {
-            stty(Stdio::inherit(), &[saved]);
+            set_modes(saved);
         }
     }
 }

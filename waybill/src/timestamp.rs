@@ -1,10 +1,13 @@
 //! Parsing and formatting of timestamps.
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, date};
 use waybill_ops::clock;
 
 use crate::quantity;
 
-const DAY_MS: i64 = 24 * 3_600_000;
+/// Civil times reach the end of the year 9999, which a `jiff::Timestamp` does not.
+const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 
 /// Parses RFC 3339, a Unix time, `now`, or a duration before now. Returns Unix milliseconds.
 ///
@@ -59,8 +62,10 @@ fn rfc3339(text: &str) -> Option<i64> {
         text.as_bytes().get(at).is_some_and(|byte| wanted.contains(byte))
     };
     let marks = is(4, b"-") && is(7, b"-") && is(10, b"Tt ") && is(13, b":") && is(16, b":");
-    let (year, month) = (number(0..4, 1970..=9999)?, number(5..7, 1..=12)?);
-    let day = number(8..10, 1..=days_of(year, month)).filter(|_| marks)?;
+    let day: Date = text.get(..10)?.parse().ok()?;
+    if !marks || day < EPOCH.date() {
+        return None;
+    }
     let (hour, minute, second) =
         (number(11..13, 0..=23)?, number(14..16, 0..=59)?, number(17..19, 0..=59)?);
     let mut rest = text.get(19..)?;
@@ -88,50 +93,15 @@ fn rfc3339(text: &str) -> Option<i64> {
         }
     };
     let seconds = (hour * 60 + minute - offset_minutes) * 60 + second;
-    Some(days_before(year, month, day) * DAY_MS + seconds * 1_000 + ms)
+    Some((day.duration_since(EPOCH.date()).as_secs() + seconds) * 1_000 + ms)
 }
 
 /// Formats Unix milliseconds as `2026-11-30T16:00:00.000Z`.
 pub(crate) fn text(ms: i64) -> String {
-    let (mut day, of_day) = (ms.div_euclid(DAY_MS), ms.rem_euclid(DAY_MS));
-    if !(0..=2_932_896).contains(&day) {
-        return format!("{ms}ms");
+    match EPOCH.checked_add(SignedDuration::from_millis(ms)) {
+        Ok(time) if ms >= 0 => format!("{time:.3}Z"),
+        _ => format!("{ms}ms"),
     }
-    let mut year = 1970;
-    while day >= 365 + i64::from(is_leap(year)) {
-        day -= 365 + i64::from(is_leap(year));
-        year += 1;
-    }
-    let mut month = 1;
-    while day >= days_of(year, month) {
-        day -= days_of(year, month);
-        month += 1;
-    }
-    let (hour, minute, second) = (of_day / 3_600_000, of_day / 60_000 % 60, of_day / 1_000 % 60);
-    format!(
-        "{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z",
-        day + 1,
-        of_day % 1_000
-    )
-}
-
-fn is_leap(year: i64) -> bool {
-    year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
-}
-
-fn days_of(year: i64, month: i64) -> i64 {
-    match month {
-        2 => 28 + i64::from(is_leap(year)),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Returns the days from 1970-01-01 to the given date.
-fn days_before(year: i64, month: i64, day: i64) -> i64 {
-    let years: i64 = (1970..year).map(|year| 365 + i64::from(is_leap(year))).sum();
-    let months: i64 = (1..month).map(|month| days_of(year, month)).sum();
-    years + months + day - 1
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod accept;
+pub mod admin_port;
 pub mod connect;
 pub mod listen;
 pub mod remoting;

@@ -1,14 +1,14 @@
 //! Reads `/config` from a pod's admin port.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+use waybill_net::admin_port;
 
 /// Maximum response size in bytes.
-const RESPONSE_MAX: u64 = 1 << 20;
+const RESPONSE_MAX: usize = 1 << 20;
 /// Time limit for the whole response.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -103,37 +103,15 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
 /// # Errors
 /// A message for the user unless status 200 arrives within [`TIMEOUT`].
 pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
-    match timeout(TIMEOUT, request(address, path)).await {
-        Ok(Ok(answer)) => body_of(answer),
+    match timeout(TIMEOUT, admin_port::get(address, path, RESPONSE_MAX)).await {
+        Ok(Ok(answer)) if answer.status() == 200 => Ok(answer.into_body().into()),
+        Ok(Ok(answer)) => {
+            Err(format!("unexpected response: {:?} {}", answer.version(), answer.status()))
+        }
+        Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+            Err("the response is not HTTP".to_owned())
+        }
         Ok(Err(error)) => Err(error.kind().to_string()),
         Err(_elapsed) => Err("it does not answer in time".to_owned()),
     }
-}
-
-/// Uses HTTP/1.0, so the response ends when the connection closes.
-async fn request(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(
-            format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-                .as_bytes(),
-        )
-        .await?;
-    let mut answer = Vec::new();
-    stream.take(RESPONSE_MAX).read_to_end(&mut answer).await?;
-    Ok(answer)
-}
-
-fn body_of(answer: Vec<u8>) -> Result<Vec<u8>, String> {
-    let Some(end) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-        return Err("the response is not HTTP".to_owned());
-    };
-    let (head, body) = answer.split_at(end);
-    let line =
-        String::from_utf8_lossy(head.split(|byte| *byte == b'\r').next().unwrap_or_default())
-            .into_owned();
-    if line.split(' ').nth(1) != Some("200") {
-        return Err(format!("unexpected response: {line}"));
-    }
-    Ok(body.get(4..).unwrap_or_default().to_vec())
 }

@@ -1,17 +1,15 @@
 //! Reads a program's counters from its admin port.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use waybill_net::admin_port;
 
 use crate::failure::Failure;
 
 const LIMIT: Duration = Duration::from_secs(5);
 /// A page of metrics is some tens of KiB.
-const PAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Returns the counters of all admin ports, summed by name and labels.
 pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Failure> {
@@ -19,10 +17,11 @@ pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Fai
     for address in admins {
         let unreadable =
             |why: String| Failure::unavailable(format!("no metrics at {address}: {why}"));
-        let fetched = tokio::time::timeout(LIMIT, fetch(address)).await;
+        let fetched =
+            tokio::time::timeout(LIMIT, admin_port::get(address, "/metrics", PAGE_BYTES_MAX)).await;
         let page = fetched.map_err(|_late| unreadable(format!("no answer in {LIMIT:?}")))?;
         let page = page.map_err(|error| unreadable(error.to_string()))?;
-        for (name, value) in parse(&page) {
+        for (name, value) in parse(&String::from_utf8_lossy(page.body())) {
             *counters.entry(name.to_owned()).or_default() += value;
         }
     }
@@ -41,17 +40,6 @@ pub(crate) fn increases(
     risen.filter(|(_name, rise)| *rise > 0.0).collect()
 }
 
-/// Uses HTTP/1.0, so that the response ends when the connection closes.
-async fn fetch(address: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())
-        .await?;
-    let mut page = String::new();
-    stream.take(PAGE_BYTES_MAX).read_to_string(&mut page).await?;
-    Ok(page)
-}
-
 fn parse(page: &str) -> impl Iterator<Item = (&str, f64)> {
     page.lines().filter_map(|line| {
         let (name, value) = line.rsplit_once(' ')?;
@@ -66,7 +54,7 @@ mod tests {
 
     #[test]
     fn parses_only_counters() {
-        let page = "HTTP/1.0 200 OK\r\n\r\n# TYPE syncs counter\nsyncs_total 3\nrequests_total{code=\"1\"} 2\nsize 7\n";
+        let page = "# TYPE syncs counter\nsyncs_total 3\nrequests_total{code=\"1\"} 2\nsize 7\n";
         let seen: Vec<_> = parse(page).collect();
         assert_eq!(seen, [("syncs_total", 3.0), ("requests_total{code=\"1\"}", 2.0)]);
     }

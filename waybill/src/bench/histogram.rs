@@ -1,50 +1,36 @@
-//! A compact latency histogram. Buckets widen with the value, keeping the error below 1%.
-
-/// Buckets per power of two. The relative error is at most `1 / STEPS`.
-const STEPS: u64 = 128;
-const BITS: u32 = STEPS.trailing_zeros();
+//! A latency histogram with an error below 1%, and an exact mean and maximum.
 
 /// A histogram of values in any unit; the benchmarks use microseconds.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Histogram {
-    counts: Vec<u64>,
-    total: u64,
+    buckets: hdrhistogram::Histogram<u64>,
     max: u64,
     sum: u128,
 }
 
+impl Default for Histogram {
+    #[expect(clippy::expect_used, reason = "only more than five digits are refused")]
+    fn default() -> Self {
+        Self { buckets: hdrhistogram::Histogram::new(2).expect("two digits"), max: 0, sum: 0 }
+    }
+}
+
 impl Histogram {
     pub(crate) fn record(&mut self, value: u64) {
-        self.record_many(value, 1);
-    }
-
-    pub(crate) fn record_many(&mut self, value: u64, count: u64) {
-        let index = index(value);
-        if self.counts.len() <= index {
-            self.counts.resize(index + 1, 0);
-        }
-        if let Some(counted) = self.counts.get_mut(index) {
-            *counted += count;
-        }
-        self.total += count;
+        // The buckets grow as needed, so neither this nor a merge fails.
+        let _never = self.buckets.record(value);
         self.max = self.max.max(value);
-        self.sum += u128::from(value) * u128::from(count);
+        self.sum += u128::from(value);
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        if self.counts.len() < other.counts.len() {
-            self.counts.resize(other.counts.len(), 0);
-        }
-        for (mine, theirs) in self.counts.iter_mut().zip(&other.counts) {
-            *mine += theirs;
-        }
-        self.total += other.total;
+        let _never = self.buckets.add(&other.buckets);
         self.max = self.max.max(other.max);
         self.sum += other.sum;
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.total
+        self.buckets.len()
     }
 
     pub(crate) fn max(&self) -> u64 {
@@ -53,58 +39,18 @@ impl Histogram {
 
     /// Returns the mean, or 0 if the histogram is empty.
     pub(crate) fn mean(&self) -> f64 {
-        if self.total == 0 { 0.0 } else { self.sum as f64 / self.total as f64 }
+        self.sum as f64 / self.count().max(1) as f64
     }
 
     /// Returns the quantile `share` (0 to 1), or 0 if the histogram is empty.
     pub(crate) fn quantile(&self, share: f64) -> u64 {
-        let wanted = ((self.total as f64 * share).ceil() as u64).max(1);
-        let mut seen = 0;
-        for (index, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= wanted {
-                return highest(index).min(self.max);
-            }
-        }
-        self.max
+        self.buckets.value_at_quantile(share).min(self.max)
     }
-}
-
-/// Values below 2 × STEPS have a bucket each; above, each doubling has STEPS buckets.
-fn index(value: u64) -> usize {
-    let shift = value.checked_ilog2().unwrap_or(0).saturating_sub(BITS);
-    (u64::from(shift) * STEPS + (value >> shift)) as usize
-}
-
-/// The largest value of a bucket.
-fn highest(index: usize) -> u64 {
-    let index = index as u64;
-    let shift = (index / STEPS).saturating_sub(1);
-    let mantissa = u128::from(index - shift * STEPS);
-    u64::try_from(((mantissa + 1) << shift) - 1).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn buckets_follow_one_another() {
-        let mut last = 0;
-        for value in (0..5_000)
-            .chain((13..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit, (1 << bit) + 1]))
-            .chain([u64::MAX])
-        {
-            let index = index(value);
-            assert!(index >= last || value < 5_000 && index + 1 >= last, "{value}");
-            last = last.max(index);
-            let high = highest(index);
-            assert!(
-                high >= value && (high - value) as f64 <= value as f64 / STEPS as f64,
-                "{value} in a bucket up to {high}"
-            );
-        }
-    }
 
     #[test]
     fn quantiles_are_within_a_percent() {
@@ -116,6 +62,7 @@ mod tests {
             let found = histogram.quantile(share) as f64;
             assert!((found / exact - 1.0).abs() < 0.01, "{share}: {found}");
         }
+        assert_eq!(histogram.quantile(0.5), 50_175, "each doubling has 128 buckets");
         assert_eq!(histogram.quantile(1.0), 100_000);
         assert_eq!((histogram.max(), histogram.count()), (100_000, 100_000));
         assert!((histogram.mean() - 50_000.5).abs() < 1e-6);
