@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use waybill_protocol::internal::members::HEARTBEAT_PERIOD_MS;
+use waybill_protocol::internal::sessions::NEWS_PERIOD_MS;
 
 /// Maximum messages per SendMessage. The 4 MiB of a batch in Apache's broker cannot have so many.
 pub const SEND_MESSAGES: usize = 32 * 1_024;
@@ -65,8 +66,12 @@ pub const STREAM_CLOSED_GRACE_MS: i64 = 5_000;
 pub const SESSION_GRACE_MS: i64 = 4_000;
 /// Interval between comments on a session's stream, since proxies close one that is idle.
 pub const SESSION_KEEPALIVE: Duration = Duration::from_secs(30);
-/// Interval between questions about sessions. A lost one's polls end before its jobs are visible.
-pub const SESSION_SYNC_PERIOD: Duration = Duration::from_millis(750);
+/// The age at which the stream of a session with jobs gets a ping, if it has asked for pings.
+pub const SESSION_PING_AFTER: Duration = Duration::from_secs(3);
+/// Interval between questions about sessions to a broker that fails, or does not wait for news.
+pub const SESSION_SYNC_PERIOD: Duration = Duration::from_millis(NEWS_PERIOD_MS);
+/// Time in which sessions gather for one request to a broker.
+pub const SESSION_GATHERING: Duration = Duration::from_millis(20);
 /// The time for which a session is followed after its last use, which covers its release.
 pub const SESSION_FOLLOWED_FOR: Duration = Duration::from_secs(10);
 /// The most queues that one call of a worker names.

@@ -1,12 +1,12 @@
 //! A client's connection as its calls see it: the user who pays for it, and the side that ended it.
 //!
 //! Only a close by the client proves that it has departed. A silent client may be busy or
-//! suspended.
+//! suspended. The close is a *death* if it comes from the worker's own socket: see [`Link::has_died`].
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,6 +28,10 @@ pub struct Link {
     state: AtomicU8,
     /// The client's address.
     pub(crate) peer: Option<SocketAddr>,
+    /// The address of the socket, whatever a PROXY header claims.
+    socket: Option<SocketAddr>,
+    /// Whether the connection ended with the peer's FIN, or else with an error.
+    has_fin: OnceLock<bool>,
     pub(crate) share: ConnectionShare,
     /// The memory of the connection while its requests are small.
     bytes: usize,
@@ -54,7 +58,8 @@ pub enum LinkState {
 
 impl Link {
     pub(crate) fn new(peer: SocketAddr, socket: SocketAddr, bytes: usize) -> Self {
-        Self { peer: Some(peer), origin: Origin::new(socket.ip()), bytes, ..Self::default() }
+        let origin = Origin::new(socket.ip());
+        Self { peer: Some(peer), socket: Some(socket), origin, bytes, ..Self::default() }
     }
 
     /// Charges the connection to a user, with `buffer_bytes` more than its usual memory.
@@ -112,14 +117,30 @@ impl Link {
         }
     }
 
+    /// Returns whether the process that has stated `local_address` as its own is certainly dead.
+    ///
+    /// Such a worker resets a connection that it gives up, so only its kernel sends a FIN. A proxy
+    /// sends one too when it restarts, but from another address or port. A reset may come from the
+    /// network.
+    pub(crate) fn has_died(&self, local_address: Option<SocketAddr>) -> bool {
+        // A listener for both versions of IP sees IPv4 addresses as IPv6 ones.
+        let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+        self.has_fin.get() == Some(&true)
+            && local_address.is_some_and(|own| Some(canonical(own)) == self.socket.map(canonical))
+    }
+
     /// Records that the client closed the connection.
     pub(crate) fn mark_closed_by_peer(&self) {
+        // A read after an error finds the end too.
+        self.has_fin.get_or_init(|| true);
         self.state.store(CLOSED_BY_PEER, Ordering::Relaxed);
     }
 
     /// Reading or writing failed.
     pub(crate) fn failed(&self, error: &io::Error) {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        // TLS reports a FIN that comes without its own farewell as an error.
+        self.has_fin.get_or_init(|| error.kind() == UnexpectedEof);
         if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
             self.mark_closed_by_peer();
         }
@@ -136,6 +157,25 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_fin_from_the_stated_socket_is_a_death() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let own = address("10.0.0.7:4000");
+        let has_died = |socket: &str, error: Option<io::ErrorKind>| {
+            let link = Link::new(own, address(socket), 0);
+            assert!(!link.has_died(Some(own)));
+            error.inspect(|kind| link.failed(&(*kind).into()));
+            link.mark_closed_by_peer();
+            assert!(!link.has_died(None));
+            link.has_died(Some(own))
+        };
+        assert!(has_died("10.0.0.7:4000", None));
+        assert!(has_died("[::ffff:10.0.0.7]:4000", Some(io::ErrorKind::UnexpectedEof)));
+        assert!(!has_died("10.0.0.7:4001", None), "a proxy, which names the worker in its header");
+        assert!(!has_died("10.0.0.7:4000", Some(io::ErrorKind::ConnectionReset)));
+        assert!(!has_died("10.0.0.7:4000", Some(io::ErrorKind::TimedOut)));
+    }
 
     #[test]
     fn only_a_reset_is_blamed_on_the_peer() {

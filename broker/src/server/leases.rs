@@ -1,4 +1,4 @@
-//! Waybill's requests about leases and their holders: LIST_LEASES, SYNC_SESSIONS and DRAIN_WORKERS.
+//! Waybill's requests about leases and their holders: LIST_LEASES and DRAIN_WORKERS.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,6 @@ use waybill_protocol::internal::members::{
     LONG_OUTAGE_END, REVOKED_JOBS, REVOKED_MEMBERS, UPTIME_MS,
 };
 use waybill_protocol::internal::pools::{PROGRESS, WorkloadReport};
-use waybill_protocol::internal::sessions::{SESSIONS_MAX, SessionQuery, SessionUpdates};
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{
     CLIENT_SLOTS, Command, GroupOverrides, HOLDER_ENDS_IN_MS, JsonBody as _, SLOT_EPOCH,
@@ -28,30 +27,6 @@ pub(super) fn drain_workers(broker: &Broker, command: &Command) -> HandlerResult
     let mut answer = ok();
     answer.ext.set(PROGRESS, state.group_progress(&drains.group).to_string());
     Ok(answer)
-}
-
-pub(super) fn sync_sessions(broker: &Broker, command: &Command) -> HandlerResult {
-    let SessionQuery { sessions } = command.json()?;
-    if broker.config().client_gone_after == 0 {
-        return Err(BrokerError::NotSupported("sessions need clientGoneAfter".into()));
-    }
-    if sessions.len() > SESSIONS_MAX {
-        let reason = format!("a request has at most {SESSIONS_MAX} sessions");
-        return Err(BrokerError::InvalidParameter(reason));
-    }
-    broker.record_contact(command, &Vec::from_iter(sessions.iter().map(|it| &it.client)));
-    let (core, mut updates, mut jobs) = (broker.core(), SessionUpdates::default(), 0);
-    for known in sessions {
-        // The others keep their versions, and so are answered later.
-        if jobs >= limits::LEASE_LIST_MAX {
-            break;
-        }
-        if let Some(state) = core.settle.session_state(known) {
-            jobs += state.leases.len() + state.stops.len();
-            updates.sessions.push(state);
-        }
-    }
-    Ok(ok_json(&updates))
 }
 
 pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {

@@ -28,6 +28,7 @@ mod route;
 mod schedules;
 mod send;
 mod send_once;
+mod sessions;
 mod transaction;
 
 pub(crate) use access::handle as handle_guarded;
@@ -182,7 +183,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CHECK_CLIENT_CONFIG => pull::check_subscription(command),
         TAKE_TURN | END_TURN | QUERY_LOAD => group_limits::dispatch(broker, peer, command).await,
         DRAIN_WORKERS => leases::drain_workers(broker, command),
-        SYNC_SESSIONS => leases::sync_sessions(broker, command),
+        SYNC_SESSIONS => sessions::sync(broker, peer, command).await,
         LIST_LEASES => leases::list(broker, command),
         BROWSE_JOBS => inspect::with_cost(job_life::browse(broker, command)).await,
         JOB_STATUSES => job_life::statuses(broker, peer, command).await,

@@ -146,6 +146,21 @@ impl Sessions {
         self.inner.table.lock().session_closed(self.inner.clock.steady_ms(), client_id);
     }
 
+    /// Reports at once a consumer whose stream has just closed with its process.
+    pub(crate) fn record_death(&self, client_id: &str) {
+        let mut table = self.inner.table.lock();
+        if !table.record_death(self.inner.clock.steady_ms(), client_id) {
+            return;
+        }
+        let has_brokers = !table.brokers().is_empty();
+        drop(table);
+        tracing::debug!(client_id, "the client's process has ended");
+        self.inner.changed.send_replace(());
+        if !has_brokers {
+            self.release(client_id, None);
+        }
+    }
+
     /// Passes on a client's arrival or return.
     fn arrived(&self, table: &ClientTable<AdapterState>, client_id: &str) {
         if let Some(Profile { group: Some(group), subscribed, concurrency, .. }) =

@@ -159,10 +159,14 @@ impl Sessions {
                 tracing::info!(client_id, "the client is at another sidecar now");
             }
         }
+        let dead: Vec<_> = departed.extract_if(.., |client_id| table.is_dead(client_id)).collect();
+        let wait = if table.brokers().len() > 1 { limits::OTHER_ANSWERS } else { Duration::ZERO };
+        drop(table);
+        // No other broker will find a dead process at another sidecar.
+        dead.iter().for_each(|client_id| self.release(client_id, Some(broker)));
         if departed.is_empty() && answer.leases.is_empty() {
             return;
         }
-        let wait = if table.brokers().len() > 1 { limits::OTHER_ANSWERS } else { Duration::ZERO };
         let (sessions, broker) = (self.clone(), Arc::clone(broker));
         tokio::spawn(async move {
             sleep(wait).await;
@@ -207,6 +211,9 @@ impl Sessions {
         };
         let mut others = table.brokers();
         others.retain(|other| broker.is_some_and(|broker| broker != other));
+        if table.is_dead(client_id) {
+            self.inner.receipts.skip_release_delay(client_id);
+        }
         self.inner.receipts.client_lost_except(client_id, &others);
         if is_news {
             self.inner.members.leave(client_id);

@@ -63,6 +63,8 @@ struct Client<S> {
     /// The time at which `presence` last changed.
     changed_ms: i64,
     fate: Option<DepartureOutcome>,
+    /// Its loss is certain, so nothing waits for its return.
+    is_dead: bool,
     active_ms: i64,
     /// The start of its last call. Unlike other activity, a call shows that the client is reachable.
     called_ms: i64,
@@ -88,6 +90,7 @@ impl<S> Client<S> {
             presence,
             changed_ms: now_ms,
             fate: None,
+            is_dead: false,
             active_ms: now_ms,
             called_ms: now_ms,
             stream: None,
@@ -115,6 +118,7 @@ impl<S> Client<S> {
 
     fn set_presence(&mut self, now_ms: i64, presence: Presence) {
         (self.presence, self.changed_ms, self.fate) = (presence, now_ms, None);
+        self.is_dead = false;
     }
 
     /// Returns whether inactivity is the only evidence that the client has left.
@@ -277,6 +281,28 @@ impl<S> ClientTable<S> {
             client.closed_ms = now_ms;
             client.active_ms = now_ms;
         }
+    }
+
+    /// Records the death of a consumer whose last stream has just closed. Returns whether it counts.
+    pub(super) fn record_death(&mut self, now_ms: i64, client_id: &str) -> bool {
+        let Some(client) = self.find_registered(client_id) else { return false };
+        let is_session = client.is_session(client_id);
+        let has_stream = client.stream.is_some() || (is_session && client.calls > 0);
+        if has_stream || !client.is_present() || client.group.is_none() {
+            return false;
+        }
+        client.set_presence(now_ms, Presence::Lost);
+        client.is_dead = true;
+        if is_session {
+            client.profile = None;
+            self.registered -= 1;
+        }
+        self.unreported.add(client_id, Presence::Lost);
+        true
+    }
+
+    pub(super) fn is_dead(&self, client_id: &str) -> bool {
+        self.clients.get(client_id).is_some_and(|client| client.is_dead)
     }
 
     /// Records a registered client's call and its connection. Returns true if it had departed.

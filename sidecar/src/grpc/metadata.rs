@@ -1,6 +1,7 @@
 //! Reads the caller's details from call metadata.
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::convert::BodyDigest;
 use crate::access::CallerIdentity;
 use crate::link::Link;
 use crate::messaging::{Caller, Messaging, Problem};
-use crate::slots::Intake;
+use crate::slots::{Intake, stated};
 
 /// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
@@ -38,6 +39,8 @@ pub(super) struct GrpcCaller {
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
+    /// See [`stated::LOCAL_ADDRESS`].
+    pub(super) local_address: Option<SocketAddr>,
 }
 
 impl std::ops::Deref for GrpcCaller {
@@ -58,6 +61,7 @@ struct Headers<'a> {
     language: Option<Cow<'a, str>>,
     namespace: Option<Cow<'a, str>>,
     timeout: Option<Cow<'a, str>>,
+    local_address: Option<Cow<'a, str>>,
 }
 
 impl<'a> Headers<'a> {
@@ -73,6 +77,7 @@ impl<'a> Headers<'a> {
                 "x-mq-language" => &mut headers.language,
                 "x-mq-namespace" => &mut headers.namespace,
                 "grpc-timeout" => &mut headers.timeout,
+                stated::LOCAL_ADDRESS => &mut headers.local_address,
                 _ => continue,
             };
             // Skipping a garbled namespace would let the call out of it.
@@ -123,6 +128,7 @@ impl GrpcCaller {
             digest: BodyDigest::for_language(language),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
+            local_address: headers.local_address.as_deref().and_then(|text| text.parse().ok()),
         })
     }
 

@@ -18,7 +18,7 @@ use super::routes::decode;
 use super::session_queues::{resolve, session_name};
 use super::sse::{self, encode};
 use super::wire::OpenSession;
-use crate::messaging::{SessionEvent, SessionQueue, SessionStream, delivery_name};
+use crate::messaging::{SessionEvent, SessionQueue, SessionStream, StreamTerms, delivery_name};
 
 const FOR_MS_DEFAULT: u64 = 30_000;
 const FOR_MS: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
@@ -33,15 +33,23 @@ struct GroupEvents {
 }
 
 pub(super) async fn open(call: &Call<'_>) -> Reply {
-    let OpenSession { session, queues, concurrency, stuck, handles, for_ms } = parse(&call.body)?;
+    let OpenSession {
+        session,
+        queues,
+        concurrency,
+        stuck,
+        handles,
+        for_ms,
+        ping_ms,
+        local_address,
+    } = parse(&call.body)?;
     let for_ms = for_ms.unwrap_or(FOR_MS_DEFAULT);
-    if !FOR_MS.contains(&for_ms) {
-        return Err(Failure::invalid(format!(
-            "forMs must be from {} to {}",
-            FOR_MS.start(),
-            FOR_MS.end()
-        )));
-    }
+    let terms = StreamTerms {
+        length: duration("forMs", for_ms)?,
+        after_ping: ping_ms.map(|ms| duration("pingMs", ms)).transpose()?,
+        // Any other text, such as the path of a socket to a proxy, is not the peer's address either.
+        local_address: local_address.and_then(|text| text.parse().ok()),
+    };
     if concurrency == Some(0) {
         return Err(Failure::invalid("concurrency must be 1 or more"));
     }
@@ -64,12 +72,11 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
             }
         }
     }
-    let length = Duration::from_millis(for_ms);
     let mut openings = Vec::with_capacity(groups.len());
     for (SessionQueue { caller, name }, shown, session) in groups {
         openings.push(async move {
             let opening =
-                call.core.open_session(caller, &name, concurrency, stuck.unwrap_or(0), length);
+                call.core.open_session(caller, &name, concurrency, stuck.unwrap_or(0), terms);
             let events = opening.await?;
             let namespace = name.strip_suffix(&shown).unwrap_or_default().to_owned();
             let holder =
@@ -86,6 +93,14 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     Ok(sse::response(first.chain(parts)))
 }
 
+fn duration(field: &str, ms: u64) -> Result<Duration, Failure> {
+    if !FOR_MS.contains(&ms) {
+        let text = format!("{field} must be from {} to {}", FOR_MS.start(), FOR_MS.end());
+        return Err(Failure::invalid(text));
+    }
+    Ok(Duration::from_millis(ms))
+}
+
 pub(super) async fn close(call: &Call<'_>) -> Reply {
     call.core.close_session(&call.session(&decode(call.target.id)?)?, &call.group()?).await?;
     Ok(errors::json(&json!({})))
@@ -94,6 +109,7 @@ pub(super) async fn close(call: &Call<'_>) -> Reply {
 async fn next_part(mut group: GroupEvents) -> Option<(String, GroupEvents)> {
     let texts = group.events.next().await?.into_iter().map(|event| match event {
         SessionEvent::Stop(broker, job) => group.encode_stop(broker, &job),
+        SessionEvent::Ping => encode("ping", &json!({})),
         SessionEvent::Drain => encode("drain", &json!({})),
         SessionEvent::Ending(left) => encode("ending", &json!({ "inMs": left.as_millis() })),
     });

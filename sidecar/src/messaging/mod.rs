@@ -65,7 +65,9 @@ pub use self::report::{Reported, WorkerReport};
 use self::resets::StreamResets;
 pub use self::send::SentMessage;
 pub use self::send_options::IGNORED_DEADLINE;
-pub(crate) use self::sessions::{SessionEvent, SessionQueue, SessionStream, delivery_name};
+pub(crate) use self::sessions::{
+    SessionEvent, SessionQueue, SessionStream, StreamTerms, delivery_name,
+};
 pub(crate) use self::settle::LeaseUpdate;
 pub use self::settle::{AttemptCount, Outcome, RetryDelay};
 use crate::access::Access;

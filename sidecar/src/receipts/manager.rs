@@ -297,6 +297,11 @@ impl Receipts {
         });
     }
 
+    /// Makes the leases of a client that is certainly dead visible as soon as they are released.
+    pub(crate) fn skip_release_delay(&self, client: &str) {
+        self.shared.with(|core, _| core.skip_release_delay(client));
+    }
+
     /// Marks a client as present and resumes renewing its unreleased leases. Call it on every
     /// registration.
     pub fn client_returned(&self, client: &str) {

@@ -19,6 +19,10 @@ pub const INTERRUPTED_DELAY_MS: i64 = 1;
 /// The message of the status, on its telemetry stream, that asks such a worker to drain.
 pub const POD_DELETED: &str = "waybill-pod-deleted";
 
+/// The header in which such a worker states the address of its own socket. It thereby promises to
+/// reset a connection that it gives up, so that a plain close proves its death.
+pub const LOCAL_ADDRESS: &str = "x-waybill-local-address";
+
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
 #[must_use]
 pub fn platform(concurrency: u16) -> String {

@@ -15,8 +15,10 @@ use tokio::sync::Mutex;
 use tonic::Status;
 use waybill_sidecar::grpc::framing::{self, Decoder};
 use waybill_sidecar::serve::after_others;
+use waybill_sidecar::slots::stated;
 
-use super::{CALL_TIMEOUT, CallError, socket};
+use super::socket::{self, Farewell};
+use super::{CALL_TIMEOUT, CallError};
 use crate::profile;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -38,7 +40,14 @@ pub(super) struct Connection {
     authority: Authority,
     /// The headers that all calls share.
     headers: HeaderMap,
-    sender: Mutex<SendRequest<Bytes>>,
+    farewell: Farewell,
+    current: Mutex<OpenSocket>,
+}
+
+struct OpenSocket {
+    sender: SendRequest<Bytes>,
+    /// The value of [`stated::LOCAL_ADDRESS`].
+    local_address: Option<HeaderValue>,
 }
 
 /// Whether a call's first request is also its last.
@@ -68,13 +77,15 @@ impl Connection {
     pub(super) async fn open(
         authority: Authority,
         mut headers: HeaderMap,
+        farewell: Farewell,
     ) -> Result<Self, CallError> {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("waybill"));
         set_timeout(&mut headers, CALL_TIMEOUT);
         let scheme = if profile::trust().is_some() { Scheme::HTTPS } else { Scheme::HTTP };
-        Ok(Self { sender: Mutex::new(connect(&authority).await?), scheme, authority, headers })
+        let current = Mutex::new(connect(&authority, farewell).await?);
+        Ok(Self { scheme, authority, headers, farewell, current })
     }
 
     /// Starts a call and waits for the headers of its response. The caller enforces `timeout`.
@@ -137,8 +148,8 @@ impl Connection {
 
     /// Sends later calls over a new connection, if one can be opened.
     pub(super) async fn reopen(&self) {
-        if let Ok(sender) = connect(&self.authority).await {
-            *self.sender.lock().await = sender;
+        if let Ok(socket) = connect(&self.authority, self.farewell).await {
+            *self.current.lock().await = socket;
         }
     }
 
@@ -159,17 +170,20 @@ impl Connection {
 
     async fn start(
         &self,
-        request: Request<()>,
+        mut request: Request<()>,
     ) -> Result<(ResponseFuture, SendStream<Bytes>), CallError> {
-        let mut shared = self.sender.lock().await;
+        let mut shared = self.current.lock().await;
         // A clone is ready at once. Its call waits in the connection for the server's limit.
-        let mut sender = match shared.clone().ready().await {
+        let mut sender = match shared.sender.clone().ready().await {
             Ok(sender) => sender,
             Err(_broken) => {
-                *shared = connect(&self.authority).await?;
-                shared.clone()
+                *shared = connect(&self.authority, self.farewell).await?;
+                shared.sender.clone()
             }
         };
+        if let Some(address) = &shared.local_address {
+            request.headers_mut().insert(stated::LOCAL_ADDRESS, address.clone());
+        }
         Ok(sender.send_request(request, false)?)
     }
 }
@@ -215,8 +229,9 @@ impl Responses {
     }
 }
 
-async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError> {
-    let socket = tokio::time::timeout(CONNECT_TIMEOUT, socket::connect(authority.as_str()))
+async fn connect(authority: &Authority, farewell: Farewell) -> Result<OpenSocket, CallError> {
+    let connecting = socket::connect(authority.as_str(), farewell);
+    let (socket, address) = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .map_err(|_late| CallError::unavailable("the connection timed out"))?
         .map_err(CallError::unavailable)?;
@@ -231,7 +246,8 @@ async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError>
         .await?;
     // It ends with its last call and sender, which also report its errors.
     tokio::spawn(after_others(connection));
-    Ok(sender)
+    let local_address = address.and_then(|address| address.to_string().try_into().ok());
+    Ok(OpenSocket { sender, local_address })
 }
 
 /// Returns whether headers or trailers have a status, and fails if that is an error.
@@ -287,7 +303,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string().parse().expect("valid");
         tokio::spawn(echo(listener));
-        let connection = Connection::open(address, HeaderMap::new()).await.expect("connected");
+        let connection =
+            Connection::open(address, HeaderMap::new(), Farewell::Close).await.expect("connected");
         let failed = |code: &str| Err(format!("gRPC {code}"));
         let cases =
             [("/0", Ok(None)), ("/7", failed("PermissionDenied")), ("/", failed("Unavailable"))];

@@ -26,6 +26,7 @@ pub(crate) use jobs::{SeenJob, segment};
 pub(crate) use push::{Delivery, PushConsumer};
 pub(crate) use send_job::JobOptions;
 pub(crate) use session::Session;
+pub(crate) use socket::Farewell;
 
 use self::connection::{Connection, Requests};
 use crate::failure::{Failure, Protocol};
@@ -85,11 +86,20 @@ impl Client {
         purpose: &str,
         number: usize,
     ) -> Result<Self, Failure> {
+        Self::connect_with(endpoint, purpose, number, Farewell::Close).await
+    }
+
+    pub(crate) async fn connect_with(
+        endpoint: &str,
+        purpose: &str,
+        number: usize,
+        farewell: Farewell,
+    ) -> Result<Self, Failure> {
         let authority = endpoint.parse().map_err(|error| {
             Failure::usage(format!("\"{endpoint}\" is not an endpoint: {error}"))
         })?;
         let headers = identity::headers(purpose, number);
-        let connection = Connection::open(authority, headers).await.map_err(|error| {
+        let connection = Connection::open(authority, headers, farewell).await.map_err(|error| {
             Failure::unavailable(format!("cannot connect to {endpoint}: {}", error.message()))
                 .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
                 .expecting(endpoint, Protocol::Grpc)

@@ -51,7 +51,7 @@ use self::quota::Quota;
 use self::reaper::Reaper;
 use self::signals::Signals;
 use self::worker::Worker;
-use crate::client::{Client, PushConsumer, WORK};
+use crate::client::{Client, Farewell, PushConsumer, WORK};
 use crate::commands::message::client::Endpoint;
 use crate::failure::{Failure, Protocol};
 use crate::output::{Format, quote};
@@ -173,10 +173,12 @@ impl Args {
             }
         };
         let endpoint = &self.endpoint.endpoint;
-        // Workers in containers share their process id, and may start in the same millisecond.
-        let client = Client::connect(endpoint, WORK, rand::random::<u32>() as usize).await?;
         // A job that stops at --offline-timeout must not begin elsewhere before that.
         let departs_early = self.offline_timeout.is_none();
+        let farewell = if departs_early { Farewell::Reset } else { Farewell::Close };
+        // Workers in containers share their process id, and may start in the same millisecond.
+        let number = rand::random::<u32>() as usize;
+        let client = Client::connect_with(endpoint, WORK, number, farewell).await?;
         let consumer = PushConsumer::open(
             client.clone(),
             &self.topics,

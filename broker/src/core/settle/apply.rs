@@ -18,6 +18,7 @@ use crate::core::state::journal::EndCause;
 use crate::core::state::notes::TimeLimit;
 use crate::core::state::queues::TopicQueues;
 use crate::core::state::record::record_changes;
+use crate::core::workers::DeliveryKey;
 use waybill_store::{Batch, Commit, QueueKey, StoreError};
 
 /// Outcomes that are in effect in memory, and on their way into the log.
@@ -29,6 +30,8 @@ pub(in crate::core) struct Settlement {
     pub(super) commit: Option<Commit>,
     /// Queues in which an end has unblocked a message group or freed in-flight capacity.
     unblocked: Vec<u32>,
+    /// The deliveries that were taken from holders that may work on.
+    revoked: Vec<DeliveryKey>,
     aftermath: Option<Box<Aftermath>>,
     has_ends: bool,
 }
@@ -48,6 +51,7 @@ pub(super) struct Edit<'a> {
     pub(super) now_ms: i64,
     changes: &'a mut Vec<LedgerChange>,
     unblocked: &'a mut Vec<u32>,
+    revoked: Vec<DeliveryKey>,
     ends: Option<Box<Ends>>,
     pub(super) has_ends: bool,
     has_releases: bool,
@@ -81,6 +85,7 @@ impl Settler {
             now_ms,
             changes: &mut changes,
             unblocked: &mut unblocked,
+            revoked: Vec::new(),
             ends: None,
             has_ends: false,
             has_releases: false,
@@ -131,7 +136,7 @@ impl Settler {
                 }
             }
         }
-        let Edit { ends, has_ends, has_releases, has_deaths, earliest_ms, .. } = edit;
+        let Edit { revoked, ends, has_ends, has_releases, has_deaths, earliest_ms, .. } = edit;
 
         let (commit, aftermath) = match ends {
             None => (self.submit_if_any(group_topic, &changes), None),
@@ -139,8 +144,8 @@ impl Settler {
         };
         drop(ledger);
 
-        if has_deaths {
-            self.state.suspects.add(group_topic.group);
+        if has_deaths && self.state.suspects.add(group_topic.group) {
+            self.state.workers.lock().announce_to_all();
         }
         let has_woken_all = has_releases && self.wake_for_lower_load(group_topic.group);
         if !has_woken_all && let Some(deadline_ms) = earliest_ms {
@@ -150,7 +155,15 @@ impl Settler {
                 group_topic.waiters.notify_observers();
             }
         }
-        Settlement { effects, applied: changes.len(), commit, unblocked, aftermath, has_ends }
+        Settlement {
+            effects,
+            applied: changes.len(),
+            commit,
+            unblocked,
+            revoked,
+            aftermath,
+            has_ends,
+        }
     }
 
     #[cold]
@@ -200,6 +213,10 @@ impl Settler {
         if let Some(aftermath) = &settlement.aftermath {
             group_topic.notes.settle(aftermath.note_writes);
             aftermath.topics.iter().for_each(|topic| topic.arrived(0));
+        }
+        // Only now can the reason of each stop be read.
+        for key in &settlement.revoked {
+            self.state.workers.lock().announce_stop(*key);
         }
         if !settlement.has_ends {
             return Ok(());
@@ -293,8 +310,9 @@ impl Edit<'_> {
 
     /// Records that a lease is about to be taken from a holder that may work on.
     #[cold]
-    pub(super) fn note_revoked(&self, DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef) {
+    pub(super) fn note_revoked(&mut self, DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef) {
         let Self { settler, group_topic: of, now_ms, .. } = *self;
+        self.revoked.push((of.job(queue, offset), pop_time_ms));
         let lease = self.ledger.get(queue, offset).filter(|it| it.pop_time_ms == pop_time_ms);
         if let Some(lease) = lease.filter(|it| it.is_leased(now_ms) && it.is_managed()) {
             let (at, cause) =

@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use tokio::sync::Notify;
 use waybill_protocol::internal::sessions::{KnownSession, SessionLease, SessionState, StoppedJob};
 use waybill_protocol::message::properties::UNIQ_KEY;
 
@@ -14,9 +15,28 @@ use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::workers::{DeliveryKey, SessionJob, WorkerKind};
 use crate::rows::lease_state::ReleaseCause;
+use crate::rows::note::JobKey;
 
 /// Sidecars renew ten seconds ahead, so a lease with less left than this is sent to them again.
 const OVERDUE_MS: i64 = 8_000;
+/// The part of a version that changes with urgent news.
+const URGENT_BITS: u64 = 0xffff_ffff << 32;
+
+/// The state of a session that a sidecar lacks.
+pub(crate) struct SessionNews {
+    /// A job must stop, the worker has come or gone, or suspects need isolating.
+    pub(crate) is_urgent: bool,
+    /// Without its leases.
+    state: SessionState,
+    running: Vec<RunningJob>,
+}
+
+struct RunningJob {
+    of: Arc<GroupTopic>,
+    job: JobKey,
+    lease: Lease,
+    leases_max: Option<usize>,
+}
 
 impl Settler {
     /// Records what a pop has delivered to a session.
@@ -82,17 +102,29 @@ impl Settler {
         }
     }
 
+    /// Records what a sidecar says of its sessions, and wakes `listener` whenever they may have news.
+    pub(crate) fn follow_sessions(&self, sessions: &[KnownSession], listener: &Arc<Notify>) {
+        let now_ms = self.state.now();
+        let mut table = self.state.workers.lock();
+        for known in sessions {
+            let Some(session) = table.session(now_ms, &known.client) else { continue };
+            session.add_listener(listener);
+            if let Some(concurrency) = known.concurrency {
+                session.set_concurrency(concurrency);
+            }
+        }
+    }
+
     /// Returns the state of a session, unless the sidecar has it.
-    pub(crate) fn session_state(&self, known: KnownSession) -> Option<SessionState> {
-        let KnownSession { client, group, version, concurrency } = known;
-        let (state, now_ms) = (&*self.state, self.state.now());
-        let session = state.workers.lock().session(now_ms, &client).map(|session| {
-            session.concurrency = concurrency.or(session.concurrency);
-            session.clone()
-        })?;
-        let is_connected = state.workers.lock().is_connected(&client);
-        let group_id = state.catalog.group(&group).map(|it| it.id);
-        let (mut running, mut stops, mut digest) = (Vec::new(), Vec::new(), DefaultHasher::new());
+    pub(crate) fn session_news(&self, known: &KnownSession) -> Option<SessionNews> {
+        let KnownSession { client, group, version, .. } = known;
+        let state = &*self.state;
+        let now_ms = state.now();
+        let session = state.workers.lock().session(now_ms, client)?.clone();
+        let group_id = state.catalog.group(group).map(|group| group.id);
+        let mut running = Vec::new();
+        let mut stops = Vec::new();
+        let mut digest = DefaultHasher::new();
         for (key @ (job, pop_time_ms), SessionJob { leases_max, stop, .. }) in session.jobs {
             let of = state.find_group_topic(job.group, job.queue.topic);
             let row = of
@@ -107,38 +139,50 @@ impl Settler {
                         returned.stop = None;
                     }
                     (job.offset, pop_time_ms, lease.is_adoptable()).hash(&mut digest);
-                    running.push((of, job, lease, leases_max));
+                    running.push(RunningJob { of, job, lease, leases_max });
                 }
                 // Its leases go back as soon as the store takes writes again.
-                _ if state.workers.lock().is_away(&client) => {}
+                _ if state.workers.lock().is_away(client) => {}
                 (of, lease) => stops.extend(self.stop_of(key, of.as_deref(), lease)),
             }
         }
-        let ends_in_ms = state.client_ends_in_ms(&group, &client);
+        let ends_in_ms = state.client_ends_in_ms(group, client);
+        (session.deliveries, session.concurrency, ends_in_ms).hash(&mut digest);
+        let is_connected = state.workers.lock().is_connected(client);
         let has_suspects = group_id.is_some_and(|id| state.suspects.has(id));
-        let concurrency = session.concurrency;
-        (session.deliveries, concurrency, is_connected, has_suspects, ends_in_ms, &stops)
-            .hash(&mut digest);
-        let is_overdue = running.iter().any(|(_, _, it, _)| it.deadline_ms() - now_ms < OVERDUE_MS);
-        let leases = running.into_iter().filter_map(|(of, job, row, leases_max)| {
-            let lease = self.adoptable(&of, job.queue.queue, job.offset, &row)?;
-            Some(SessionLease {
-                lease,
-                attempt: row.attempt_id_hash,
-                is_adoptable: row.is_adoptable(),
-                leases_max,
-            })
-        });
-        (is_overdue || digest.finish() != version).then(|| SessionState {
-            client,
-            version: digest.finish(),
-            concurrency,
+        let mut urgent = DefaultHasher::new();
+        (is_connected, has_suspects, &stops).hash(&mut urgent);
+
+        let new_version = (urgent.finish() & URGENT_BITS) | (digest.finish() & !URGENT_BITS);
+        let is_overdue = running.iter().any(|job| job.lease.deadline_ms() - now_ms < OVERDUE_MS);
+        if new_version == *version && !is_overdue {
+            return None;
+        }
+        let state = SessionState {
+            client: client.clone(),
+            version: new_version,
+            concurrency: session.concurrency,
             is_connected,
             has_suspects,
             ends_in_ms,
-            leases: leases.collect(),
+            leases: Vec::new(),
             stops: stops.into_iter().map(Arc::unwrap_or_clone).collect(),
-        })
+        };
+        Some(SessionNews { is_urgent: (new_version ^ version) & URGENT_BITS != 0, state, running })
+    }
+
+    /// Adds the leases, which costs a read for each.
+    pub(crate) fn session_state(&self, news: SessionNews) -> SessionState {
+        let leases = news.running.into_iter().filter_map(|running| {
+            let RunningJob { of, job, lease, leases_max } = running;
+            Some(SessionLease {
+                lease: self.adoptable(&of, job.queue.queue, job.offset, &lease)?,
+                attempt: lease.attempt_id_hash,
+                is_adoptable: lease.is_adoptable(),
+                leases_max,
+            })
+        });
+        SessionState { leases: leases.collect(), ..news.state }
     }
 
     /// Explains the end of a delivery, or forgets it if its worker cannot be running it.

@@ -85,9 +85,14 @@ impl State {
                 known.evicted.insert(name.clone(), now_ms);
             }
         }
+        let has_ends = workers.values().any(|drain| drain.ends_at_ms.is_some());
         known.workers = workers;
         known.listed_ms = now_ms;
         self.drains.is_used.store(true, Ordering::Relaxed);
+        drop(groups);
+        if has_ends {
+            self.workers.lock().announce_to_all();
+        }
         Ok(())
     }
 

@@ -29,10 +29,13 @@ impl Suspects {
     }
 
     /// Records a holder's death in the group. The caller must not hold a ledger's lock.
-    pub(in crate::core) fn add(&self, group: u32) {
+    ///
+    /// Returns whether the group had no suspects before.
+    pub(in crate::core) fn add(&self, group: u32) -> bool {
         let mut groups = self.groups.lock();
-        groups.insert(group);
+        let is_first = groups.insert(group);
         self.count.store(groups.len(), Ordering::Relaxed);
+        is_first
     }
 }
 
@@ -76,6 +79,7 @@ impl State {
         if !self.group_topics_of(group).iter().any(|group_topic| has_suspects(group_topic)) {
             groups.remove(&group);
             self.suspects.count.store(groups.len(), Ordering::Relaxed);
+            self.workers.lock().announce_to_all();
         }
     }
 

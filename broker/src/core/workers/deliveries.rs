@@ -42,12 +42,37 @@ impl Workers {
     pub(in crate::core) fn remove_session_job(&mut self, key: DeliveryKey) {
         if let Some(session) = self.session_of(key) {
             session.jobs.remove(&key);
+            session.has_changed = true;
         }
         self.owners.remove(&key);
     }
 
     pub(in crate::core) fn session_job(&mut self, key: DeliveryKey) -> Option<&mut SessionJob> {
         self.session_of(key)?.jobs.get_mut(&key)
+    }
+
+    /// Tells the sidecars of a session that one of its jobs was taken from it.
+    pub(in crate::core) fn announce_stop(&mut self, key: DeliveryKey) {
+        if let Some(session) = self.session_of(key) {
+            session.wake();
+        }
+    }
+
+    /// Tells the sidecars of a session whether it is connected, after a report about it.
+    pub(super) fn announce_connection(&mut self, id: &str) {
+        let is_connected = self.is_connected(id);
+        if let Some(session) = self.entries.get_mut(id).and_then(|one| one.session.as_mut()) {
+            session.set_connected(is_connected);
+            // A receive may have made it look connected, and a request may have seen that.
+            if !is_connected {
+                session.wake();
+            }
+        }
+    }
+
+    /// Lets all waiting requests look again, because a fact about a whole group has changed.
+    pub(in crate::core) fn announce_to_all(&self) {
+        self.entries.values().filter_map(|one| one.session.as_deref()).for_each(Session::wake);
     }
 
     fn session_of(&mut self, key: DeliveryKey) -> Option<&mut Session> {

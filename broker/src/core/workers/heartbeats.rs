@@ -69,6 +69,12 @@ pub(super) struct Verdict {
     pub(super) expiry: Expiry,
 }
 
+impl Verdict {
+    pub(super) fn is_connected(self) -> bool {
+        self.expiry != Expiry::Disconnected
+    }
+}
+
 /// The facts about a watched worker that views show.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Profile {
@@ -230,7 +236,7 @@ impl Heartbeats {
     /// They outlast the wait for the worker, so that those of a dead one are released as such.
     pub(super) fn unattended_until_ms(&self, now_ms: i64, verdict: Verdict) -> Option<i64> {
         let silent_ms = now_ms - self.profile.last_ms;
-        let is_away = verdict.expiry == Expiry::Disconnected || now_ms < self.awaited_until_ms;
+        let is_away = !verdict.is_connected() || now_ms < self.awaited_until_ms;
         if !self.has_sidecar() {
             None
         } else if is_away || silent_ms > OVERDUE_MS {

@@ -123,6 +123,10 @@ impl Workers {
                 effects.elsewhere.push(id.clone());
             }
         }
+        let body = &report.clients;
+        for id in body.alive.iter().chain(&body.left).chain(&body.gone) {
+            self.announce_connection(id);
+        }
         Ok(effects)
     }
 

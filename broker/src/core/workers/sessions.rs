@@ -4,8 +4,9 @@
 //! worker, by whatever means.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use tokio::sync::Notify;
 use waybill_protocol::internal::sessions::StoppedJob;
 
 use super::kind::DAY_MS;
@@ -41,9 +42,42 @@ pub(in crate::core) struct Session {
     pub(in crate::core) deliveries: u64,
     pub(in crate::core) concurrency: Option<u16>,
     pub(super) seen_ms: i64,
+    /// Whether its jobs or its concurrency have changed since the last sweep.
+    pub(super) has_changed: bool,
+    /// As of the last wake-up.
+    was_connected: bool,
+    /// The requests of sidecars that wait for news of it.
+    listeners: Vec<Weak<Notify>>,
 }
 
 impl Session {
+    pub(in crate::core) fn set_concurrency(&mut self, concurrency: u16) {
+        self.has_changed |= self.concurrency.replace(concurrency) != Some(concurrency);
+    }
+
+    /// Wakes `listener` whenever there may be news, until it is dropped.
+    pub(in crate::core) fn add_listener(&mut self, listener: &Arc<Notify>) {
+        self.listeners.retain(|known| known.strong_count() > 0);
+        self.listeners.push(Arc::downgrade(listener));
+    }
+
+    pub(super) fn wake(&self) {
+        self.listeners.iter().filter_map(Weak::upgrade).for_each(|listener| listener.notify_one());
+    }
+
+    pub(super) fn set_connected(&mut self, is_connected: bool) {
+        if std::mem::replace(&mut self.was_connected, is_connected) != is_connected {
+            self.wake();
+        }
+    }
+
+    /// Wakes the listeners unless the session is idle. A lease may end by the mere passing of time.
+    pub(super) fn tick(&mut self) {
+        if std::mem::take(&mut self.has_changed) || !self.jobs.is_empty() {
+            self.wake();
+        }
+    }
+
     /// Adds a delivery. Returns an earlier one of the same job, if the worker has never seen it.
     pub(super) fn add(&mut self, key: DeliveryKey, job: SessionJob) -> Option<DeliveryKey> {
         // A worker repeats a receive only if it got no response.
@@ -54,6 +88,7 @@ impl Session {
         let missed = earlier.filter(|(_, earlier)| is_repeated(earlier)).map(|(key, _)| *key);
         self.jobs.insert(key, job);
         self.deliveries += 1;
+        self.has_changed = true;
         missed
     }
 

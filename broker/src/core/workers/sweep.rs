@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::contact::{Contact, ContactEvent};
-use super::heartbeats::Expiry;
+use super::heartbeats::{Expiry, Verdict};
 use super::kind::SWEEP_MS;
 use super::table::Workers;
 
@@ -43,13 +43,18 @@ impl Workers {
             worker.contact = worker.contact.after(ContactEvent::Tick { now_ms });
             has_returned |= matches!(worker.contact, Contact::Returned(_));
             worker.session.take_if(|session| !session.expire(now_ms, &mut self.owners));
+            if let Some(session) = &mut worker.session {
+                let verdict = worker.heartbeats.as_ref().map(|own| own.verdict(self.gone_after_ms));
+                session.set_connected(verdict.is_some_and(Verdict::is_connected));
+                session.tick();
+            }
             let Some(heartbeats) = &mut worker.heartbeats else { return !worker.is_vacant() };
             if gap_ms > ASLEEP_MS {
                 // Heartbeats that were sent during the pause may still be unread.
                 heartbeats.discount_pause(now_ms, gap_ms - SWEEP_MS);
             }
             let verdict = heartbeats.verdict(self.gone_after_ms);
-            let is_disconnected = verdict.expiry == Expiry::Disconnected;
+            let is_disconnected = !verdict.is_connected();
             let is_expired = verdict.expires_ms <= now_ms;
             if let Some(until_ms) = heartbeats.unattended_until_ms(now_ms, verdict) {
                 sweep.unattended.insert(Arc::clone(id), until_ms);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::contact::{Contact, ContactEvent};
-use super::heartbeats::{Expiry, Heartbeats, Profile, Verdict};
+use super::heartbeats::{Heartbeats, Profile, Verdict};
 use super::kind::WorkerKind;
 use super::sessions::{DeliveryKey, Session};
 use super::sidecars::Sidecars;
@@ -130,7 +130,7 @@ impl Workers {
 
     /// Returns whether a worker is watched, and no connection that leads to it has ended.
     pub(crate) fn is_connected(&self, id: &str) -> bool {
-        self.verdict(id).is_some_and(|verdict| verdict.expiry != Expiry::Disconnected)
+        self.verdict(id).is_some_and(Verdict::is_connected)
     }
 
     /// Returns whether a worker has shut down cleanly, which is no fault of its jobs.

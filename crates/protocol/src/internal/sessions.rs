@@ -1,7 +1,7 @@
 //! The bodies of SYNC_SESSIONS.
 //!
 //! The stream and the calls of a worker's session may reach different sidecars, so only the brokers
-//! know all its jobs.
+//! know all its jobs. A request may wait, and the broker then responds when it has news.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,10 @@ use crate::remoting::{AdoptableLease, JsonBody};
 
 /// The most sessions in one request.
 pub const SESSIONS_MAX: usize = 1_000;
+/// The longest wait of a request.
+pub const WAIT_MS_MAX: u64 = 30_000;
+/// The least time between two responses with ordinary news, such as a busy session's next jobs.
+pub const NEWS_PERIOD_MS: u64 = 750;
 
 /// Returns whether a client id is `HOST@RANDOM@session`, perhaps followed by an access key.
 ///
@@ -45,10 +49,12 @@ pub fn attempt_hash(attempt_id: Option<&str>) -> u32 {
 
 /// The request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct SessionQuery {
     /// The sessions that the sidecar follows.
     pub sessions: Vec<KnownSession>,
+    /// The longest wait for news, up to [`WAIT_MS_MAX`]. Brokers up to 0.4.0 respond at once.
+    pub wait_ms: u64,
 }
 
 /// What a sidecar knows of a session.
@@ -68,10 +74,13 @@ pub struct KnownSession {
 
 /// The response.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct SessionUpdates {
     /// The sessions that have changed.
     pub sessions: Vec<SessionState>,
+    /// The time for which the broker had waited when it read them. Absent if it does not wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waited_ms: Option<u64>,
 }
 
 /// The whole state of a session at one broker.

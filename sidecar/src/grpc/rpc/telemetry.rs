@@ -106,6 +106,9 @@ impl TelemetrySession {
             }
         }
         self.context.sessions.stream_closed(&self.caller.client_id, self.stream);
+        if self.caller.link.has_died(self.caller.local_address) {
+            self.context.sessions.record_death(&self.caller.client_id);
+        }
     }
 
     /// Resends the current settings to keep the stream from idling.

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Opens a stream of the events `ready`, `stop`, `drain` and `ending`. While one is open, the
-/// leases of the receives that name the session are renewed.
+/// Opens a stream of the events `ready`, `stop`, `drain`, `ending` and `ping`. While one is open,
+/// the leases of the receives that name the session are renewed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct OpenSession {
@@ -28,6 +28,15 @@ pub struct OpenSession {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 3_600_000), extend("format" = "int64"))]
     pub for_ms: Option<u64>,
+    /// While the session has jobs, the stream gets a `ping`, and the next must be open this long
+    /// after that. The stream also ends the session's earlier ones that had this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_000, max = 3_600_000), extend("format" = "int64"))]
+    pub ping_ms: Option<u64>,
+    /// IP:PORT of the worker's own end of this connection. A plain close from there then counts as
+    /// the worker's death, so a living worker must reset a stream that it gives up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_address: Option<String>,
 }
 
 /// A request for the jobs of any of a session's queues. A response has those of one queue.

@@ -1,14 +1,12 @@
 //! The sessions that this sidecar follows, and what brokers have said of them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use waybill_protocol::internal::sessions::{KnownSession, SESSIONS_MAX, SessionQuery, StoppedJob};
-use waybill_protocol::remoting::JsonBody as _;
+use waybill_protocol::internal::sessions::{KnownSession, StoppedJob};
 
 use super::missed::MissedAnswers;
 use super::queues::QueueTurn;
@@ -38,6 +36,8 @@ pub(super) struct SessionNews {
     pub(super) stuck: Option<u16>,
     /// The number of clean stops, each of which ends the open streams.
     pub(super) closes: u64,
+    /// The number of streams that have asked for pings, each of which ends the earlier ones.
+    pub(super) pinged_streams: u64,
 }
 
 pub(super) struct Session {
@@ -62,7 +62,7 @@ impl Session {
         Profile { group: Some(Arc::clone(&self.group)), concurrency, ..Profile::default() }
     }
 
-    fn known_from(&self, broker: &str) -> KnownSession {
+    pub(super) fn known_from(&self, broker: &str) -> KnownSession {
         let news = self.news.borrow();
         KnownSession {
             client: self.client.to_string(),
@@ -72,7 +72,7 @@ impl Session {
         }
     }
 
-    fn record(&self, broker: &str, newer: BrokerNews) {
+    pub(super) fn record(&self, broker: &str, newer: BrokerNews) {
         self.news.send_modify(|news| {
             let older = news.brokers.extract_if(.., |it| it.0 == broker).next();
             if older.is_some_and(|(_, it)| it.is_connected) && !newer.is_connected {
@@ -84,41 +84,17 @@ impl Session {
     }
 }
 
-/// Encodes the question to a broker about some sessions.
-pub(super) fn query(broker: &str, sessions: &[&Session]) -> Bytes {
-    let sessions = sessions.iter().map(|it| it.known_from(broker)).collect();
-    SessionQuery { sessions }.to_json()
-}
-
-/// What each round of questions needs to know of all sessions.
+/// The sessions that need a new request to one broker.
 #[derive(Default)]
-pub(super) struct Round {
-    /// The encoded questions, by broker.
-    pub(super) queries: Vec<(String, Vec<Bytes>)>,
-    /// The groups of the sessions that have jobs.
-    pub(super) busy_groups: BTreeSet<Arc<str>>,
-    pub(super) shares: Vec<SessionShare>,
+pub(super) struct DueSessions {
+    pub(super) clients: Mutex<BTreeSet<Arc<str>>>,
+    pub(super) added: Notify,
 }
 
-impl Round {
-    /// Also drops the news of brokers that have left.
-    fn new(brokers: &[String], sessions: &[&Session]) -> Self {
-        let mut round = Self::default();
-        for session in sessions {
-            session.news.send_if_modified(|news| {
-                news.brokers.retain(|(name, _)| brokers.contains(name));
-                false
-            });
-            if session.has_broker(|news| news.leases > 0) {
-                round.busy_groups.insert(Arc::clone(&session.group));
-            }
-        }
-        for broker in brokers {
-            let queries = sessions.chunks(SESSIONS_MAX).map(|some| query(broker, some));
-            round.queries.push((broker.clone(), queries.collect()));
-        }
-        round.shares = shares_of(sessions);
-        round
+impl DueSessions {
+    pub(super) fn add(&self, client: &Arc<str>) {
+        self.clients.lock().insert(Arc::clone(client));
+        self.added.notify_one();
     }
 }
 
@@ -131,8 +107,8 @@ struct Entry {
 #[derive(Default)]
 pub(in crate::messaging) struct FollowedSessions {
     entries: Mutex<HashMap<Arc<str>, Entry>>,
-    /// Kept until a session changes, so that idle ones cost little. Locked after `entries`.
-    round: Mutex<Option<Arc<Round>>>,
+    /// By broker. Locked after `entries`.
+    due: Mutex<BTreeMap<String, Arc<DueSessions>>>,
     pub(super) added: Notify,
 }
 
@@ -165,7 +141,7 @@ impl FollowedSessions {
         });
         let entry = Entry { session: Arc::clone(&session), used_at: Instant::now() };
         entries.insert(Arc::clone(&session.client), entry);
-        self.round.lock().take();
+        self.ask_again(&session, None);
         self.added.notify_one();
         Ok((session, true))
     }
@@ -174,35 +150,57 @@ impl FollowedSessions {
         self.entries.lock().get(client).map(|entry| Arc::clone(&entry.session))
     }
 
-    pub(super) fn record(&self, session: &Session, broker: &str, news: BrokerNews) {
-        session.record(broker, news);
-        self.round.lock().take();
-    }
-
     pub(super) fn set_concurrency(&self, session: &Session, concurrency: Option<u16>) {
         let change = |news: &mut SessionNews| {
             std::mem::replace(&mut news.concurrency, concurrency) != concurrency
         };
         if session.news.send_if_modified(change) {
-            self.round.lock().take();
+            self.ask_again(session, None);
         }
     }
 
     pub(super) fn set_stuck(&self, session: &Session, stuck: u16) {
         if session.news.borrow().stuck.unwrap_or(0) != stuck {
             session.news.send_modify(|news| news.stuck = Some(stuck));
-            self.round.lock().take();
         }
     }
 
-    /// Drops the sessions that are no longer used here. Returns `None` if none remains.
-    pub(super) fn next_round(
-        &self,
-        brokers: &[String],
-        dropped: impl Fn(&str),
-    ) -> Option<Arc<Round>> {
-        let (now, mut entries) = (Instant::now(), self.entries.lock());
-        let mut round = self.round.lock();
+    /// Replaces the waiting request about a session, at one broker or at all.
+    pub(super) fn ask_again(&self, session: &Session, broker: Option<&str>) {
+        for (name, due) in self.due.lock().iter() {
+            if broker.is_none_or(|broker| broker == name) {
+                due.add(&session.client);
+            }
+        }
+    }
+
+    /// Begins to collect the sessions that are due at a broker, which at first are all.
+    pub(super) fn add_broker(&self, broker: &str) -> Arc<DueSessions> {
+        let due = Arc::new(DueSessions::default());
+        self.due.lock().insert(broker.to_owned(), Arc::clone(&due));
+        self.entries.lock().keys().for_each(|client| due.add(client));
+        due
+    }
+
+    pub(super) fn remove_broker(&self, broker: &str) {
+        self.due.lock().remove(broker);
+        for Entry { session, .. } in self.entries.lock().values() {
+            session.news.send_modify(|news| news.brokers.retain(|(name, _)| name != broker));
+        }
+    }
+
+    pub(super) fn shares(&self) -> Vec<SessionShare> {
+        let entries = self.entries.lock();
+        shares_of(&Vec::from_iter(entries.values().map(|entry| &*entry.session)))
+    }
+
+    /// Drops the sessions that are no longer used here.
+    ///
+    /// Returns the groups of those that have jobs, or `None` if no session remains.
+    pub(super) fn tidy(&self, dropped: impl Fn(&str)) -> Option<BTreeSet<Arc<str>>> {
+        let now = Instant::now();
+        let mut entries = self.entries.lock();
+        let mut busy_groups = BTreeSet::new();
         entries.retain(|client, Entry { session, used_at }| {
             if Arc::strong_count(session) > 1 {
                 *used_at = now;
@@ -210,15 +208,11 @@ impl FollowedSessions {
             let stays = now - *used_at < limits::SESSION_FOLLOWED_FOR;
             if !stays {
                 dropped(client);
-                *round = None;
+            } else if session.has_broker(|news| news.leases > 0) {
+                busy_groups.insert(Arc::clone(&session.group));
             }
             stays
         });
-        round.take_if(|it| it.queries.iter().map(|(broker, _)| broker).ne(brokers));
-        let round = round.get_or_insert_with(|| {
-            let sessions: Vec<_> = entries.values().map(|it| &*it.session).collect();
-            Arc::new(Round::new(brokers, &sessions))
-        });
-        (!entries.is_empty()).then(|| Arc::clone(round))
+        if entries.is_empty() { None } else { Some(busy_groups) }
     }
 }

@@ -4,7 +4,7 @@
 //! Each sidecar that it uses *follows* it for some seconds: the brokers say which leases to renew.
 //!
 //! - `followed`: those sessions, and what brokers have said of them
-//! - `sync`: the questions to brokers
+//! - `sync`: the requests in which brokers tell their news
 //! - `missed`: the jobs of lost answers
 //! - `queues`: one receive for a worker with several queues, which has a session for each
 //! - `shares`: the slots that such a worker has left for each queue
@@ -27,7 +27,7 @@ pub(super) use self::followed::FollowedSessions;
 use self::followed::Session;
 use self::missed::{EndedReceive, KnownLease};
 pub(crate) use self::queues::SessionQueue;
-pub(crate) use self::stream::{SessionEvent, SessionStream, delivery_name};
+pub(crate) use self::stream::{SessionEvent, SessionStream, StreamTerms, delivery_name};
 use super::{Caller, Delivery, Messaging, Problem, Receive, ReceivePermit, permissions, rules};
 use crate::backend::BackendError;
 use crate::limits::SESSION_SYNC_PERIOD;
@@ -40,7 +40,7 @@ impl Messaging {
         let (session, is_new) = self.followed.find_or_add(&caller.client_id, group)?;
         // To isolate a suspect, a receive must know what other sidecars have just delivered.
         if is_new || session.has_broker(|it| it.has_suspects) {
-            // A slow broker is left to the next round.
+            // A slow broker is left to the waiting request.
             let _late = timeout(SESSION_SYNC_PERIOD, self.sync_session(&session)).await;
         }
         Ok(session)

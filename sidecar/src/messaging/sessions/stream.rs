@@ -1,6 +1,7 @@
 //! One stream of a session. Its events are states, so each new stream repeats them.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::followed::{Session, SessionNews};
 use crate::access::CallerIdentity;
 use crate::backend::BackendError;
 use crate::limits;
+use crate::link::Link;
 use crate::messaging::{Caller, Messaging, Problem, permissions};
 
 /// The end of a pod is announced again if it moves by more than this.
@@ -24,6 +26,20 @@ pub(crate) enum SessionEvent {
     Ending(Duration),
     /// The worker's pod is deleted, so the worker should finish its jobs and exit.
     Drain,
+    /// The worker must open its next stream.
+    Ping,
+}
+
+/// What a worker says of one stream.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamTerms {
+    /// The stream ends by itself after this time, since a frozen worker cannot close it.
+    pub(crate) length: Duration,
+    /// It also ends this long after a ping, which it gets only while the worker has jobs. Frequent
+    /// streams of all idle workers would cost much, and protect no job.
+    pub(crate) after_ping: Option<Duration>,
+    /// See [`Link::has_died`].
+    pub(crate) local_address: Option<SocketAddr>,
 }
 
 /// Names a delivery. Unlike its handle, the name never changes.
@@ -44,6 +60,12 @@ pub(crate) struct SessionStream {
     session: Arc<Session>,
     news: watch::Receiver<SessionNews>,
     closes: u64,
+    link: Arc<Link>,
+    terms: StreamTerms,
+    /// Its number among the streams that have asked for pings.
+    number: Option<u64>,
+    /// The earliest time of its ping, until that is sent.
+    ping_at: Option<Instant>,
     end: Instant,
     sent_stops: HashSet<String>,
     sent_ending: Option<Instant>,
@@ -51,14 +73,13 @@ pub(crate) struct SessionStream {
 }
 
 impl Messaging {
-    /// Opens a stream that ends by itself after `length`, since a frozen worker cannot close it.
     pub(crate) async fn open_session(
         self: &Arc<Self>,
         caller: Caller,
         group: &str,
         concurrency: Option<u16>,
         stuck: u16,
-        length: Duration,
+        terms: StreamTerms,
     ) -> Result<SessionStream, Problem> {
         self.admit_stream(&caller)?;
         let session = self.follow(&caller, group).await?;
@@ -73,6 +94,14 @@ impl Messaging {
         let registered =
             self.sessions.open_stream(&caller.client_id, session.profile(), &caller.link);
         registered.map_err(|_full| Problem::TooManyClients)?;
+        let mut number = None;
+        if terms.after_ping.is_some() {
+            session.news.send_modify(|news| {
+                news.pinged_streams += 1;
+                number = Some(news.pinged_streams);
+            });
+        }
+        let now = Instant::now();
         let (news, closes) = (session.news.subscribe(), session.news.borrow().closes);
         Ok(SessionStream {
             core: Arc::clone(self),
@@ -80,7 +109,11 @@ impl Messaging {
             session,
             news,
             closes,
-            end: Instant::now() + length,
+            link: Arc::clone(&caller.link),
+            terms,
+            number,
+            ping_at: number.and(Some(now + limits::SESSION_PING_AFTER)),
+            end: now + terms.length,
             sent_stops: HashSet::new(),
             sent_ending: None,
             has_sent_drain: false,
@@ -98,19 +131,30 @@ impl SessionStream {
                 return Some(events);
             }
             let needs = [permissions::in_group(&self.session.group)];
+            let ping_at = self.next_ping().unwrap_or(until);
             tokio::select! {
                 () = self.core.stop.cancelled() => return None,
                 _refusal = self.core.access.revoked(&self.identity, needs) => return None,
                 () = self.core.pod_deleted.cancelled(), if !self.has_sent_drain => {}
                 _changed = self.news.changed() => {}
-                () = sleep_until(until) => {}
+                () = sleep_until(until.min(ping_at)) => {}
             }
         }
     }
 
-    /// Returns `None` after a clean stop.
+    fn next_ping(&self) -> Option<Instant> {
+        if self.session.has_broker(|news| news.leases > 0) { self.ping_at } else { None }
+    }
+
+    /// Returns `None` after a clean stop, or once a newer stream has replaced this one.
     fn take_events(&mut self) -> Option<Vec<SessionEvent>> {
-        let (news, mut events) = (self.news.borrow_and_update(), Vec::new());
+        let mut events = Vec::new();
+        if self.next_ping().is_some_and(|at| at <= Instant::now()) {
+            self.ping_at = None;
+            self.end = self.end.min(Instant::now() + self.terms.after_ping.unwrap_or_default());
+            events.push(SessionEvent::Ping);
+        }
+        let news = self.news.borrow_and_update();
         let sent = std::mem::take(&mut self.sent_stops);
         for (broker, from_broker) in &news.brokers {
             for job in &from_broker.stops {
@@ -132,7 +176,8 @@ impl SessionStream {
             self.has_sent_drain = true;
             events.push(SessionEvent::Drain);
         }
-        (news.closes == self.closes).then_some(events)
+        let is_replaced = self.number.is_some_and(|number| number != news.pinged_streams);
+        if is_replaced || news.closes != self.closes { None } else { Some(events) }
     }
 }
 
@@ -142,6 +187,9 @@ impl Drop for SessionStream {
         let is_counted = self.news.borrow().closes == self.closes;
         if is_counted {
             self.core.sessions.close_stream(&self.session.client);
+            if self.link.has_died(self.terms.local_address) {
+                self.core.sessions.record_death(&self.session.client);
+            }
         }
     }
 }

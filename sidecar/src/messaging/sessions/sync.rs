@@ -1,92 +1,156 @@
 //! Keeps the tracked leases of sessions equal to those that the brokers list.
+//!
+//! Each session is in one request that waits at each broker, until the broker has news. So an idle
+//! pod costs a broker two requests a minute, and a stop arrives at once.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
-use waybill_protocol::internal::sessions::{SessionQuery, SessionState};
-use waybill_protocol::remoting::JsonBody as _;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+use waybill_protocol::internal::sessions::{SESSIONS_MAX, SessionQuery, SessionState, WAIT_MS_MAX};
 
-use super::followed::{BrokerNews, Session, query};
+use super::followed::{BrokerNews, DueSessions, Session};
 use super::shares::SessionShare;
 use crate::backend::BackendError;
 use crate::limits;
 use crate::messaging::Messaging;
 
+/// The end of a request about sessions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Response {
+    /// The broker waits for news, so it can be asked again at once.
+    Awaited,
+    /// The broker is older, or is stopping.
+    Immediate,
+    Missing,
+}
+
 impl Messaging {
-    /// Asks each broker about all followed sessions, until it is dropped.
+    /// Keeps each broker's news of all followed sessions coming, until it is dropped.
     pub(crate) async fn follow_sessions(self: Arc<Self>) {
-        // One round at a time for each broker, so that a silent one delays no other.
-        let mut rounds: HashMap<String, JoinHandle<()>> = HashMap::new();
+        let mut listeners = BTreeMap::<String, AbortOnDropHandle<()>>::new();
         self.followed.added.notified().await;
         loop {
-            sleep(limits::SESSION_SYNC_PERIOD).await;
             let brokers = self.sessions.brokers().await;
-            let round = self.followed.next_round(&brokers, |client| {
+            for broker in listeners.keys().filter(|broker| !brokers.contains(broker)) {
+                self.followed.remove_broker(broker);
+            }
+            listeners.retain(|broker, _| brokers.contains(broker));
+            for broker in brokers {
+                listeners.entry(broker).or_insert_with_key(|broker| {
+                    let due = self.followed.add_broker(broker);
+                    let listening = Arc::clone(&self).listen_to(broker.clone(), due);
+                    AbortOnDropHandle::new(tokio::spawn(listening))
+                });
+            }
+            sleep(limits::SESSION_SYNC_PERIOD).await;
+            let busy_groups = self.followed.tidy(|client| {
                 self.receipts.hand_over(client);
                 self.sessions.members().leave(client);
             });
-            let Some(round) = round else {
+            let Some(busy_groups) = busy_groups else {
                 self.followed.added.notified().await;
                 continue;
             };
             // A busy worker makes no receive that would refresh its group's job timeout.
-            for group in &round.busy_groups {
+            for group in &busy_groups {
                 let _refreshing = self.messages.group_config(group, None).now_or_never();
             }
-            for SessionShare { client, group, share } in &round.shares {
-                self.sessions.members().set_share(client, group, *share);
-            }
-            rounds.retain(|_, round| !round.is_finished());
-            for (broker, queries) in &round.queries {
-                rounds.entry(broker.clone()).or_insert_with(|| {
-                    tokio::spawn(Arc::clone(&self).sync_all(broker.clone(), queries.clone()))
-                });
+            for SessionShare { client, group, share } in self.followed.shares() {
+                self.sessions.members().set_share(&client, &group, share);
             }
         }
     }
 
-    async fn sync_all(self: Arc<Self>, broker: String, queries: Vec<Bytes>) {
-        for query in queries {
-            self.sync(&broker, query).await;
+    /// Sends one broker a request for the sessions that are due, which are due again at its end.
+    async fn listen_to(self: Arc<Self>, broker: String, due: Arc<DueSessions>) {
+        let began = Instant::now();
+        let mut requests = FuturesUnordered::new();
+        // By session, the number of the request that counts. An earlier one may still be waiting.
+        let mut latest = HashMap::<Arc<str>, u64>::new();
+        let mut number = 0;
+        let mut pause = limits::SESSION_GATHERING;
+        let mut ask_at = None;
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(ask_at.unwrap_or(began)), if ask_at.is_some() => {
+                    ask_at = None;
+                    // All requests end together, so that their sessions share the next one.
+                    let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(0);
+                    let wait_ms = WAIT_MS_MAX - waited_ms % WAIT_MS_MAX;
+                    let clients = std::mem::take(&mut *due.clients.lock());
+                    let sessions: Vec<_> =
+                        clients.iter().filter_map(|client| self.followed.find(client)).collect();
+                    for some in sessions.chunks(SESSIONS_MAX) {
+                        number += 1;
+                        latest.extend(some.iter().map(|one| (Arc::clone(&one.client), number)));
+                        let sessions = some.iter().map(|one| one.known_from(&broker)).collect();
+                        let request = self.sync(&broker, SessionQuery { sessions, wait_ms });
+                        requests.push(request.map(move |response| (number, response)));
+                    }
+                }
+                Some((ended, response)) = requests.next() => {
+                    pause = match response {
+                        Response::Awaited => limits::SESSION_GATHERING,
+                        Response::Immediate | Response::Missing => limits::SESSION_SYNC_PERIOD,
+                    };
+                    for (client, _) in latest.extract_if(|_, number| *number == ended) {
+                        due.add(&client);
+                    }
+                }
+                () = due.added.notified(), if ask_at.is_none() => {
+                    ask_at = Some(Instant::now() + pause);
+                }
+            }
         }
     }
 
     /// Asks all brokers about one session now. Returns whether all have answered.
     pub(super) async fn sync_session(&self, session: &Session) -> bool {
         let brokers = self.sessions.brokers().await;
-        let answers = join_all(brokers.iter().map(|it| self.sync(it, query(it, &[session])))).await;
-        !answers.contains(&false)
+        let responses = join_all(brokers.iter().map(|broker| async move {
+            let known = session.known_from(broker);
+            let version = known.version;
+            let response =
+                self.sync(broker, SessionQuery { sessions: vec![known], wait_ms: 0 }).await;
+            // The waiting request would take a return to its older version for no news.
+            if session.known_from(broker).version != version {
+                self.followed.ask_again(session, Some(broker));
+            }
+            response
+        }));
+        !responses.await.contains(&Response::Missing)
     }
 
-    async fn sync(&self, broker: &str, query: Bytes) -> bool {
-        let asked_at = Instant::now();
-        match self.messages.sync_sessions(broker, query.clone()).await {
+    async fn sync(&self, broker: &str, query: SessionQuery) -> Response {
+        let sent_at = Instant::now();
+        match self.messages.sync_sessions(broker, &query).await {
             Ok(updates) => {
-                updates.sessions.into_iter().for_each(|it| self.apply(broker, it, asked_at))
+                // The broker has read the leases at this time or later.
+                let waited = Duration::from_millis(updates.waited_ms.unwrap_or(0));
+                let asked_at = sent_at + waited.min(sent_at.elapsed());
+                updates.sessions.into_iter().for_each(|state| self.apply(broker, state, asked_at));
+                if updates.waited_ms.is_some() { Response::Awaited } else { Response::Immediate }
             }
             Err(BackendError::NotSupported) => {
-                let query = SessionQuery::from_json(&query).unwrap_or_default();
-                for session in query.sessions.iter().filter_map(|it| self.followed.find(&it.client))
-                {
-                    self.followed.record(
-                        &session,
-                        broker,
-                        BrokerNews { is_unsupported: true, ..BrokerNews::default() },
-                    );
+                let clients = query.sessions.iter().map(|known| &known.client);
+                for session in clients.filter_map(|client| self.followed.find(client)) {
+                    session
+                        .record(broker, BrokerNews { is_unsupported: true, ..Default::default() });
                 }
+                Response::Immediate
             }
             Err(error) => {
                 tracing::debug!(broker, %error, "cannot ask for the jobs of sessions");
-                return false;
+                Response::Missing
             }
         }
-        true
     }
 
     fn apply(&self, broker: &str, state: SessionState, asked_at: Instant) {
@@ -107,8 +171,7 @@ impl Messaging {
         let ends_at = ends_in_ms
             .and_then(|ms| asked_at.checked_add(Duration::from_millis(ms.unsigned_abs())));
         let is_unsupported = false;
-        self.followed.record(
-            &session,
+        session.record(
             broker,
             BrokerNews {
                 version,

@@ -54,6 +54,8 @@ pub(super) struct Client {
     pub(super) gone_until: i64,
     /// The cause for releasing its leases, if it is known to have died or stopped.
     pub(super) ended_by: Option<Cause>,
+    /// It cannot return, so its released leases need not wait for that.
+    pub(super) is_certainly_dead: bool,
 }
 
 impl Client {
@@ -66,6 +68,7 @@ impl Client {
             gone_from: Vec::new(),
             gone_until: i64::MIN,
             ended_by: None,
+            is_certainly_dead: false,
         }
     }
 

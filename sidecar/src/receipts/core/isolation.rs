@@ -35,6 +35,24 @@ impl ReceiptTable {
         self.record_end(client, Cause::HolderDied { leases });
     }
 
+    /// Records that a client is certainly dead, so that its releases have no delay.
+    pub fn skip_release_delay(&mut self, client: &str) {
+        let number = self.names.find_client(client);
+        if let Some(client) = number.and_then(|number| self.names.clients.get_mut(number)) {
+            client.is_certainly_dead = true;
+        }
+    }
+
+    /// Returns the time for which a released lease stays invisible, in case its holder returns.
+    pub(super) fn release_delay_ms(&self, slot: u32) -> i64 {
+        let owner = self.entries.get(slot).and_then(|entry| self.names.owners.get(entry.owner));
+        let client = owner.and_then(|owner| self.names.clients.get(owner.client));
+        if client.is_some_and(|client| client.is_certainly_dead) {
+            return 0;
+        }
+        self.policy.clear_invisible_ms.max(0)
+    }
+
     /// Records that a client stopped cleanly, so that its releases count no attempt.
     pub fn record_stop(&mut self, client: &str) {
         self.record_end(client, Cause::Stopped);

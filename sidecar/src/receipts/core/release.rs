@@ -62,6 +62,7 @@ impl ReceiptTable {
         let Some(found) = self.names.clients.get_mut(number) else { return };
         found.gone = false;
         found.ended_by = None;
+        found.is_certainly_dead = false;
         found.gone_from.clear();
         let owners = found.owners.clone();
         self.names.release_client(number);

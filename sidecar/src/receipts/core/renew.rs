@@ -480,7 +480,7 @@ impl ReceiptTable {
             }
             DueAction::Release => {
                 let cause = if undelivered { Cause::Undelivered } else { self.release_cause(slot) };
-                (cause, Invisibility::For(self.policy.clear_invisible_ms.max(0)))
+                (cause, Invisibility::For(self.release_delay_ms(slot)))
             }
             DueAction::Nack => {
                 let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
