@@ -1,6 +1,7 @@
 // Reads Server-Sent Events. The keeper's thread has a copy, which stays small without undici.
 import { request as http, type IncomingMessage } from "node:http";
 import { request as https } from "node:https";
+import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { createParser } from "eventsource-parser";
 import { fromResponse, unreachable, WaybillError } from "./errors.js";
@@ -16,10 +17,16 @@ export interface Target {
   ca?: string;
 }
 
+/** A connection that the caller has opened, and that must not be closed while its stream is open. */
+export interface OwnSocket {
+  socket: Socket;
+  reset(): void;
+}
+
 export async function* readEvents<Event>(
   { origin, prefix, headers, ca }: Target,
   path: string,
-  { body, signal }: { body?: object; signal?: AbortSignal },
+  { body, signal, own }: { body?: object; signal?: AbortSignal; own?: OwnSocket },
 ): AsyncGenerator<Event, void> {
   const method = body ? "POST" : "GET";
   const options = {
@@ -27,12 +34,19 @@ export async function* readEvents<Event>(
     path: prefix + path,
     headers,
     ca,
-    signal,
-    agent: false,
     timeout: SILENCE_MS,
+    ...(own
+      ? { createConnection: () => own.socket.setTimeout(SILENCE_MS) }
+      : { agent: false, signal }),
   };
   const request = (origin.startsWith("https:") ? https : http)(origin, options);
-  request.on("timeout", () => request.destroy(new Error("the stream is silent")));
+  const giveUp = (reason: string) => {
+    own?.reset();
+    request.destroy(new Error(reason));
+  };
+  const abort = () => giveUp("aborted");
+  if (own) signal?.addEventListener("abort", abort);
+  request.on("timeout", () => giveUp("the stream is silent"));
   try {
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       request.on("response", resolve).on("error", reject).end(JSON.stringify(body));
@@ -52,6 +66,7 @@ export async function* readEvents<Event>(
     signal?.throwIfAborted();
     throw error instanceof WaybillError ? error : unreachable(origin, error);
   } finally {
+    signal?.removeEventListener("abort", abort);
     request.destroy();
   }
 }

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from contract.cases import Cases
-from contract.kinds import KINDS, Polling, Push
+from contract.kinds import KINDS, CeleryPrefork, Polling, Push, Python, Session
 
 
 class Row(NamedTuple):
@@ -20,11 +20,12 @@ class Row(NamedTuple):
 
 ONCE, MOVES, RETRIED = "runs once", "moves in 40 s", "is retried, and told"
 UNTOLD = {Push: "is retried, not told"}
-PINGED = {Push: "moves in 60 s"}
+SILENT = {Python: "moves in 19 s", CeleryPrefork: "moves in 19 s", Push: "moves in 60 s"}
+KILLED = {Session: "moves in 7 s", Polling: "moves in 31 s", Push: "moves in 7 s"}
 ROWS = (
-    Row(Cases.killed, "The worker is killed", "moves in 7 s", {Polling: "moves in 31 s"}),
-    Row(Cases.frozen, "The worker freezes", MOVES, PINGED),
-    Row(Cases.cut_off, "The worker is cut off", MOVES, PINGED),
+    Row(Cases.killed, "The worker is killed", "moves in 1 s", KILLED),
+    Row(Cases.frozen, "The worker freezes", MOVES, SILENT),
+    Row(Cases.cut_off, "The worker is cut off", MOVES, SILENT),
     Row(Cases.pod_frozen, "The worker freezes with its sidecar", MOVES),
     Row(
         Cases.blocked,

@@ -121,6 +121,41 @@ def test_the_end_of_a_newer_stream_leaves_the_older_one_in_force(cluster):
     stream.close()
 
 
+def test_a_stream_is_pinged_only_while_its_worker_has_a_job(cluster):
+    queue = Queue(cluster, "q")
+    older, began = Stream(queue.sidecar, "q", pingMs=1_000), time.monotonic()
+    idle = Stream(queue.sidecar, "q", "idle@1", pingMs=1_000, forMs=6_000)
+    stream, name = Stream(queue.sidecar, "q", pingMs=1_000), queue.send()
+    assert older.next() is None
+    queue.receive(session="pod@1")
+    assert stream.next() == ("ping", {}) and stream.next() is None
+    assert idle.next() is None and time.monotonic() - began > 6
+    until("the release", lambda: queue.status(name)["state"] != "running")
+
+
+def test_brokers_tell_a_sidecar_of_a_cancellation_without_being_asked(stack, folder):
+    cluster = Cluster(stack, folder, brokers=3)
+    queue = Queue(cluster, "q")
+    streams = [Stream(queue.sidecar, "q", f"pod@{number}") for number in range(5)]
+    name = queue.send()
+    (job,) = queue.receive(session="pod@0")
+
+    def responses():
+        series = 'waybill_broker_requests_total{request_code="200921"'
+        return sum(broker.server.metric(series) for broker in cluster.brokers)
+
+    def is_quiet():
+        before = responses()
+        time.sleep(3)
+        return 0 < before == responses()
+
+    until("three quiet seconds", is_quiet)
+    began = time.monotonic()
+    queue.sidecar.call(f"{queue.group}/jobs/{name}/cancel", {})
+    assert streams[0].next() == stop(job, "cancelled")
+    print(f"the stop came after {time.monotonic() - began:.3f} s")
+
+
 def test_a_clean_stop_at_any_sidecar_costs_no_attempt(cluster):
     queue = Queue(cluster, "q")
     stream, name = Stream(queue.sidecar, "q"), queue.send()

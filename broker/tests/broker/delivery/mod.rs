@@ -17,5 +17,6 @@ mod rates;
 mod redrive;
 mod reset;
 mod retry;
+mod session_news;
 mod sidecar_outages;
 mod worker_model;

@@ -142,6 +142,12 @@ class AsyncConnection(Connection, asyncio.BufferedProtocol):
     def reuse(self) -> bool:
         return super().reuse() and not (self._error or self.body)
 
+    def copy_socket(self) -> socket.socket:
+        """Returns a second descriptor, which keeps the connection open until it is closed too."""
+        if self._is_lost:
+            raise ConnectionError("the connection was closed")
+        return cast(socket.socket, self._transport.get_extra_info("socket").dup())
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 

@@ -21,6 +21,7 @@ from ._channel import AsyncChannel, Channel, QueueSpec
 from ._errors import Error, Rejected, is_queue_missing
 from ._keeper_wire import Event, KeeperOrder, SessionOrder
 from ._outcomes import STUCK
+from ._sockets import SharedSockets
 from ._transport import Transport
 from ._wire import Fields
 
@@ -33,21 +34,24 @@ def main() -> None:
         return
     order = msgspec.json.decode(line, type=KeeperOrder)
     os.set_blocking(1, False)
-    Thread(target=watch_parent, args=(order.parent,), daemon=True).start()
-    asyncio.run(Keeping(order).run())
+    sockets = SharedSockets(*order.socket_pair)
+    Thread(target=watch_parent, args=(order.parent, sockets), daemon=True).start()
+    asyncio.run(Keeping(order, sockets).run())
 
 
-def watch_parent(parent: int) -> None:
+def watch_parent(parent: int, sockets: SharedSockets) -> None:
     # The input ends at an exec, which keeps the parent's id. It need not end at the parent's death,
     # because a process that a job forks inherits the pipe.
     while os.getppid() == parent and not select.select([0], [], [], 0.1)[0]:
         pass
+    sockets.abandon()
     os._exit(0)
 
 
 class Keeping:
-    def __init__(self, order: KeeperOrder) -> None:
+    def __init__(self, order: KeeperOrder, sockets: SharedSockets) -> None:
         self._order = order
+        self._sockets = sockets
         self._board = None if order.board is None else Board(order.board, order.board_size)
         self._channels: dict[str, Channel] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -80,23 +84,29 @@ class Keeping:
 
     async def _open_streams(self, session: SessionOrder) -> None:
         while True:
-            reader = self._spawn(self._read_stream(session))
+            ping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            reader = self._spawn(self._read_stream(session, ping))
             # The next stream overlaps this one.
-            await asyncio.wait([reader], timeout=session.stream_ms / 1000 * 2 / 3 - RETRY_S)
-            await asyncio.sleep(RETRY_S)
+            hold_s = session.stream_ms / 1000 * 2 / 3 - RETRY_S
+            await asyncio.wait([reader, ping], timeout=hold_s, return_when=asyncio.FIRST_COMPLETED)
+            if not ping.done():
+                await asyncio.sleep(RETRY_S)
 
-    async def _read_stream(self, session: SessionOrder) -> None:
+    async def _read_stream(self, session: SessionOrder, ping: asyncio.Future[None]) -> None:
         name, queues = session.name, list(session.grace_s)
         fields: Fields = {"session": name, "concurrency": session.concurrency, "handles": True}
         fields["forMs"] = session.stream_ms
+        fields["pingMs"] = session.ping_ms
         fields["stuck"] = self._board.count_stuck(name) if self._board else 0
         if len(queues) == 1:
             path = f"groups/{queues[0]}/sessions"
         else:
             path, fields["queues"] = "sessions", queues
-        events = self._channels[name].transport.events("POST", path, msgspec.json.encode(fields))
+        events = self._channels[name].transport.session_events(path, fields, self._sockets)
         try:
             async for kind, data in events:
+                if kind == "ping" and not ping.done():
+                    ping.set_result(None)
                 if kind not in ("ready", "stop", "drain", "ending"):
                     continue
                 event = msgspec.convert(data | {"session": name, "kind": kind}, Event)

@@ -12,6 +12,7 @@ class SessionOrder(msgspec.Struct):
     endpoint: Endpoint
     concurrency: int
     stream_ms: int
+    ping_ms: int | None
 
 
 class KeeperOrder(msgspec.Struct):
@@ -19,6 +20,8 @@ class KeeperOrder(msgspec.Struct):
     sessions: list[SessionOrder]
     board: int | None
     board_size: int
+    # The descriptors of the pair over which the worker gets copies of the streams' sockets.
+    socket_pair: tuple[int, int]
     # How long after their grace the worker may miss all stops. With None, the keeper never ends it.
     blocked_s: float | None
 

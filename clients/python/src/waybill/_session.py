@@ -16,9 +16,12 @@ from ._channel import Channel
 from ._errors import Error, Rejected
 from ._keeper_wire import Event, KeeperOrder, SessionOrder
 from ._message import Message, read_messages
+from ._sockets import socket_pair
 from ._wire import Fields, log, millis
 
 CLOSE_TIMEOUT_S = 5
+# As long as the overlap of two streams, so pings make no shorter pause fatal.
+PING_MS = 10_000
 # The child ignores the signals of its process group, since its parent still has jobs to finish.
 KEEPER = """
 import signal, sys
@@ -57,6 +60,7 @@ class Session:
             endpoint=self.transport.endpoint,
             concurrency=self._concurrency,
             stream_ms=self._stream_ms,
+            ping_ms=None if os.environ.get("WAYBILL_HEARTBEAT_TIMEOUT_MS") else PING_MS,
         )
 
     async def receive(self, count: int, wait_s: float) -> list[Message]:
@@ -107,12 +111,16 @@ class Keeper:
 
     async def hold(self, on_event: Callable[[Event], None]) -> None:
         """Keeps the sessions open until it is cancelled."""
-        while (code := await self._run_process(on_event)) < 0:
+        while True:
+            with socket_pair() as pair:
+                code = await self._run_process(on_event, pair)
+            if code >= 0:
+                break
             log.warning("signal %d has ended the session's process, restarting it", -code)
             await asyncio.sleep(0.1)
         raise Error(f"the session's process, {sys.executable}, has exited with {code}; see stderr")
 
-    async def _run_process(self, on_event: Callable[[Event], None]) -> int:
+    async def _run_process(self, on_event: Callable[[Event], None], pair: tuple[int, int]) -> int:
         home = os.path.dirname(os.path.dirname(__file__))
         command = [sys.executable, "-S", "-c", KEEPER, *map(str, sys.path), home]
         # Unlike its arguments, a process's input hides the secret key from other users.
@@ -121,9 +129,10 @@ class Keeper:
             sessions=[session.order(self._grace_s) for session in self._sessions.values()],
             board=self._board.descriptor if self._board else None,
             board_size=self._board.size if self._board else 0,
+            socket_pair=pair,
             blocked_s=self._blocked_s,
         )
-        shared = [] if order.board is None else [order.board]
+        shared = [*pair] if order.board is None else [*pair, order.board]
         with contextlib.ExitStack() as stack:
             child = subprocess.Popen(
                 command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=shared

@@ -17,6 +17,7 @@ import sseclient
 
 from ._connection import AsyncConnection, BlockingConnection, Connection
 from ._errors import Error, Unavailable, read_error
+from ._sockets import SharedSockets, reset_at_close
 from ._wire import Fields, log
 
 T = TypeVar("T")
@@ -83,10 +84,10 @@ class Transport:
                 connection.close()
 
     async def events(
-        self, method: str, path: str, body: bytes = b""
+        self, method: str, path: str, body: bytes = b"", connection: Connection | None = None
     ) -> AsyncGenerator[tuple[str, Fields], None]:
         """Yields the name and data of each Server-Sent Event, until the server ends the stream."""
-        connection = await self._connect()
+        connection = connection or await self._connect()
         try:
             connection.write(self._request(method, path, body), STREAM_SILENCE_S)
             while True:
@@ -105,6 +106,25 @@ class Transport:
             raise self._broken(error) from error
         finally:
             connection.close()
+
+    async def session_events(
+        self, path: str, fields: Fields, shared: SharedSockets
+    ) -> AsyncGenerator[tuple[str, Fields], None]:
+        """Like `events`, on a connection whose plain close tells the server of the worker's death."""
+        connection = cast(AsyncConnection, await self._connect())
+        try:
+            own = connection.copy_socket()
+        except OSError as error:
+            connection.close()
+            raise self._broken(error) from error
+        with own, shared.share(own) as address:
+            body = msgspec.json.encode(fields | {"localAddress": address})
+            try:
+                async for event in self.events("POST", path, body, connection):
+                    yield event
+            finally:
+                if not connection.is_complete:
+                    reset_at_close(own)
 
     async def pause(
         self,

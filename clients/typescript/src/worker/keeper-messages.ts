@@ -19,6 +19,7 @@ export interface SessionTerms {
     stuck?: number;
     handles: boolean;
     forMs: number;
+    pingMs?: number;
   };
   close: { method: "POST" | "DELETE"; path: string; body: object };
   /** For each queue, the time that a stopped job has to end. */

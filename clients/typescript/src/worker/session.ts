@@ -8,6 +8,8 @@ import type { Hold, Keeper } from "./keeper.js";
 import { CLOSE_MS } from "./limits.js";
 
 const QUEUES_MAX = 1024;
+/** As long as the overlap of two streams, so pings make no shorter pause fatal. */
+const PING_MS = 10_000;
 
 /** Returns a name that leaves room for a dot and a number of five digits. */
 export function newWorkerName(sessions: number): string {
@@ -58,10 +60,11 @@ export class Session {
     this.#close = queues
       ? { method: "POST", path: `${path}/${name}/close`, body: { queues } }
       : { method: "DELETE", path: `${path}/${name}`, body: {} };
+    const pingMs = process.env.WAYBILL_HEARTBEAT_TIMEOUT_MS ? undefined : PING_MS;
     const terms: SessionTerms = {
       target: this.first.connection.target,
       path,
-      body: { session: name, queues, concurrency, handles: true, forMs: streamMs() },
+      body: { session: name, queues, concurrency, handles: true, forMs: streamMs(), pingMs },
       close: this.#close,
       graceMs: new Map(sources.map(({ queue }) => [queue.name, graceMs(queue)])),
     };

@@ -1,11 +1,14 @@
 // In the keeper's thread: holds the streams of one session.
-import { Rejected } from "../errors.js";
+import { Rejected, unreachable } from "../errors.js";
 import { readEvents } from "../events.js";
 import { pause } from "../time.js";
 import type { SessionEvent, SessionTerms } from "./keeper-messages.js";
+import { openSocket } from "./own-socket.js";
 
 const READY_MS = 3000;
 const RETRY_MS = 500;
+
+type StreamEvent = SessionEvent | { event: "ping" };
 
 /** Keeps a stream open until the signal aborts. */
 export async function holdStreams(
@@ -13,11 +16,16 @@ export async function holdStreams(
   signal: AbortSignal,
   onEvent: (event: SessionEvent) => void,
 ): Promise<void> {
-  const readStream = async (onReady: () => void) => {
+  const readStream = async (onReady: () => void, onPing: () => void) => {
     try {
-      for await (const event of readEvents<SessionEvent>(target, path, { body, signal })) {
+      const own = await openSocket(target, signal).catch((error: unknown) => {
+        throw unreachable(target.origin, error);
+      });
+      const options = { body: { ...body, localAddress: own.localAddress }, signal, own };
+      for await (const event of readEvents<StreamEvent>(target, path, options)) {
         if (event.event === "ready") onReady();
-        onEvent(event.event === "ending" ? { ...event, receivedAt: Date.now() } : event);
+        if (event.event === "ping") onPing();
+        else onEvent(event.event === "ending" ? { ...event, receivedAt: Date.now() } : event);
       }
     } catch (error) {
       if (signal.aborted) return;
@@ -30,10 +38,17 @@ export async function holdStreams(
   const readyMs = Math.min(READY_MS, holdMs);
   while (!signal.aborted) {
     let isReady = false;
-    const reading = readStream(() => (isReady = true));
+    let isPinged = false;
+    const reading = new Promise<void>((resolve) => {
+      const onPing = () => {
+        isPinged = true;
+        resolve();
+      };
+      void readStream(() => (isReady = true), onPing).then(resolve);
+    });
     // If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
     await Promise.race([reading, pause(readyMs)]);
     if (isReady) await Promise.race([reading, pause(holdMs - readyMs)]);
-    await pause(RETRY_MS);
+    if (!isPinged) await pause(RETRY_MS);
   }
 }

@@ -12,6 +12,7 @@ use super::{
     entry::{DueAction, TrackedLease},
 };
 use crate::batching::Cause;
+use crate::receipts::policy::Policy;
 use crate::receipts::types::{DrainPolicy, Holder, Offer, ReceivedLease};
 
 /// Time for a client to fetch a suspect again once that has become visible.
@@ -47,10 +48,14 @@ impl ReceiptTable {
     pub(super) fn release_delay_ms(&self, slot: u32) -> i64 {
         let owner = self.entries.get(slot).and_then(|entry| self.names.owners.get(entry.owner));
         let client = owner.and_then(|owner| self.names.clients.get(owner.client));
-        if client.is_some_and(|client| client.is_certainly_dead) {
-            return 0;
+        let delay_ms = self.policy.clear_invisible_ms.max(0);
+        // A user who has raised the delay may be waiting for the dead worker's subprocesses.
+        let is_raised = delay_ms > Policy::default().clear_invisible_ms;
+        if !is_raised && client.is_some_and(|client| client.is_certainly_dead) {
+            0
+        } else {
+            delay_ms
         }
-        self.policy.clear_invisible_ms.max(0)
     }
 
     /// Records that a client stopped cleanly, so that its releases count no attempt.

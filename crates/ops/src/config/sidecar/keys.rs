@@ -231,7 +231,8 @@ keys! {
     /// Consecutive failed renewals after which a lease is no longer renewed. Those that a Waybill
     /// broker misses because it is away or overloaded do not count.
     max_renew_retry_times: i64 = "maxRenewRetryTimes", 3, Number(0, 1_000), "", Dynamic;
-    /// Delay before the messages of a departed client are redelivered.
+    /// Delay before the messages of a departed client are redelivered. Up to the default, it is
+    /// skipped if the worker is certainly dead.
     invisible_time_ms_when_clear: i64 =
         "invisibleTimeMillisWhenClear", SECOND, Number(0, HOUR), "ms", Dynamic;
     /// Maximum number of receipt handles tracked for all clients. Beyond it, the leases with the
