@@ -20,10 +20,11 @@ use crate::error::BrokerError;
 use crate::limits;
 
 pub(super) fn drain_workers(broker: &Broker, command: &Command) -> HandlerResult {
-    let WorkloadReport { drains, pool } = WorkloadReport::from_json(bounded_body(command)?)?;
+    let WorkloadReport { drains, pool, exits } = WorkloadReport::from_json(bounded_body(command)?)?;
     let state = &broker.core().state;
     state.drain_workers(&drains)?;
     state.set_pool(&drains.group, pool.as_ref())?;
+    state.record_exits(&drains.group, exits);
     let mut answer = ok();
     answer.ext.set(PROGRESS, state.group_progress(&drains.group).to_string());
     Ok(answer)

@@ -71,6 +71,7 @@ impl Inspector {
                 if let Some(position) = status.position.filter(|_| query.with_message) {
                     job.stored_message = self.state.search_body(position, &mut 0).await?;
                 }
+                self.state.exits.explain(group.id, &mut job.history);
                 return Ok(job);
             }
             let notes = self.state.notes.open(group.id, topic.id);

@@ -215,6 +215,7 @@ impl Settler {
                     state.workers.lock().stranded.add_expired(key, *lease);
                 }
             }
+            state.exits.explain(key.group, note.history.iter_mut().map(|noted| &mut noted.facts));
         }
         let mut message = None;
         if cause != LetterCause::ExpiredAndDropped {

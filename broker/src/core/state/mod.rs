@@ -9,7 +9,7 @@
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
 //! - `holders`, `suspects`, `subscriptions`, `members`, `workers`, `drains`: consumers
-//! - `pools`: the Deployments in which they run
+//! - `pools`, `exits`: the Deployments in which they run, and their containers that have failed
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `undue`, `journal`, `group_copies`: facts about single messages
@@ -22,6 +22,7 @@ pub(crate) mod candidates;
 pub mod catalog;
 pub(crate) mod create;
 pub(crate) mod drains;
+mod exits;
 pub(crate) mod expired;
 pub(crate) mod fairness;
 pub(crate) mod filter;
@@ -109,6 +110,7 @@ pub struct State {
     retry_backlog: AtomicU32,
     pub(super) workers: Arc<WorkerTable>,
     pub(super) drains: Drains,
+    pub(super) exits: exits::Exits,
     pub(super) pools: pools::Pools,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
@@ -165,6 +167,7 @@ impl State {
             retry_backlog: AtomicU32::new(0),
             workers,
             drains: Drains::default(),
+            exits: exits::Exits::default(),
             pools: pools::Pools::default(),
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),

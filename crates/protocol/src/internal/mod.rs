@@ -1,6 +1,7 @@
 //! Types that only Waybill's own programs exchange. They are not part of the public interface.
 
 pub mod consistent_hash;
+pub mod exits;
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::exits::ContainerExit;
 use crate::remoting::{DrainList, JsonBody};
 
 /// Ext field of the response to DRAIN_WORKERS: a number that changes when the group begins a job.
@@ -22,6 +23,9 @@ pub struct WorkloadReport {
     /// Absent if the group names no Deployment any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<Pool>,
+    /// The latest failures of the pods' containers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exits: Vec<ContainerExit>,
 }
 
 impl JsonBody for WorkloadReport {}

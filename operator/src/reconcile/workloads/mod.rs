@@ -8,6 +8,7 @@ mod activation;
 mod brokers;
 mod claims;
 mod drains;
+mod exits;
 mod heartbeats;
 mod marks;
 mod mistakes;

@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::WorkloadKey;
 use super::marks::{Edits, Marks};
 use super::plan::{Stage, Worker};
 use super::symptoms::Symptoms;
+use super::{WorkloadKey, exits};
 use crate::api::{QUEUE_LABEL, patching};
 use crate::manifests::injectable::{CONCURRENCY, DELIVER_WHILE_TERMINATING};
 use crate::manifests::queue_pods::SETTINGS_HASH;
@@ -106,8 +106,8 @@ impl ObservedWorkload {
         self.workers.iter().filter(|worker| worker.is_replica)
     }
 
-    /// Returns when a pod has been deleted since this moment, a deleted one changes, or the watch
-    /// ends. A shortened grace period leaves no time to wait for the next list.
+    /// Returns when a pod has been deleted since this moment, a deleted one changes, a container
+    /// fails, or the watch ends. A shortened grace period leaves no time to wait for the next list.
     ///
     /// If the workload `is_scaled`, any change of a pod counts.
     pub(super) fn next_change(
@@ -118,6 +118,12 @@ impl ObservedWorkload {
     ) -> BoxFuture<'static, ()> {
         let (pods, version) = (api(client, namespace), self.version.clone());
         let parameters = WatchParams::default().labels_from(&self.selector);
+        let known = self.workers.iter().flat_map(|worker| &worker.symptoms.exits);
+        let known_ms = known.map(|exit| exit.ended_at).max();
+        let has_new_exit = move |pod: &BarePod| {
+            let containers = pod.status.iter().flat_map(|status| &status.containers);
+            exits::of_pod("", containers).iter().any(|exit| Some(exit.ended_at) > known_ms)
+        };
         let watch = async move {
             let retry = Instant::now() + WATCH_MIN;
             if let Ok(events) = pods.watch(&parameters, &version).await {
@@ -125,6 +131,7 @@ impl ObservedWorkload {
                 while let Some(Ok(event)) = events.next().await {
                     match event {
                         WatchEvent::Added(_) | WatchEvent::Modified(_) if is_scaled => return,
+                        WatchEvent::Modified(pod) if has_new_exit(&pod) => return,
                         WatchEvent::Modified(pod) if pod.metadata.deletion_timestamp.is_none() => {}
                         WatchEvent::Added(_) | WatchEvent::Bookmark(_) => {}
                         WatchEvent::Modified(_) | WatchEvent::Deleted(_) => return,

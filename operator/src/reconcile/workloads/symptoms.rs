@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::ObjectMeta;
+use waybill_protocol::internal::exits::ContainerExit;
 
+use super::exits;
 use super::plan::{Stage, Worker};
 use super::pods::ObservedWorkload;
 use super::residents::Residents;
@@ -30,6 +32,7 @@ pub(super) struct Symptoms {
     failures: Vec<(Option<i64>, String)>,
     /// The concurrency that a pod with the label of a job queue was given.
     concurrency: Option<u64>,
+    pub(super) exits: Vec<ContainerExit>,
 }
 
 impl Symptoms {
@@ -53,7 +56,9 @@ impl Symptoms {
         let failures = application.filter_map(failure).collect();
         let given = pod.annotations.as_ref().filter(|_| is_labelled);
         let concurrency = given.and_then(|all| all.get(CONCURRENCY)?.parse().ok());
-        Self { stopping, stuck: stuck(pod, &containers), failures, concurrency }
+        let name = pod.name.as_deref().unwrap_or_default();
+        let exits = exits::of_pod(name, ordinary.iter().chain(init));
+        Self { stopping, stuck: stuck(pod, &containers), failures, concurrency, exits }
     }
 }
 

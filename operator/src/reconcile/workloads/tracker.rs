@@ -22,7 +22,9 @@ use super::pods::{self, ObservedWorkload};
 use super::residents::Residents;
 use super::scaling::{Facts, Scaling};
 use super::symptoms::{self, Absences, LastJobs, Overrides};
-use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, rollouts, spend};
+use super::{
+    RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, exits, report, rollouts, spend,
+};
 use crate::admin::AdminError;
 use crate::api::{ConsumerGroup, GroupWarning, Reason, Replicas, Workload};
 use crate::reconcile::broker_resource::{BrokerResource, BrokerTargets, brokers};
@@ -418,6 +420,7 @@ impl Tracker {
         let (aliases, target) = (self.residents.aliases.clone(), self.scaling.target.clone());
         let report = WorkloadReport {
             drains: DrainList { group: String::new(), workers },
+            exits: exits::latest(pods.iter().flat_map(|pod| &pod.symptoms.exits)),
             pool: Some(Pool {
                 is_pending: !self.scaling.knows_scalers,
                 is_scaled,

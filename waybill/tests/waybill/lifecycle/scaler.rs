@@ -266,7 +266,8 @@ async fn drain(rigs: &[BrokerRig], hosts: &[(&str, bool)]) {
     for &(host, is_terminating) in hosts {
         list.workers.insert(host.into(), WorkerDrain { is_terminating, ..WorkerDrain::default() });
     }
-    let report = waybill_protocol::internal::pools::WorkloadReport { drains: list, pool: None };
+    let report =
+        waybill_protocol::internal::pools::WorkloadReport { drains: list, ..Default::default() };
     for rig in rigs {
         let command = waybill_admin::groups::report_workload(&report).command();
         let answer = rig.broker.handle_boxed(&Peer::local(), command).await.expect("an answer");

@@ -4,6 +4,7 @@ use waybill_protocol::job::{Attempt, ERROR_BYTES_MAX, shorten_error};
 
 use crate::core::ledger::Lease;
 use crate::core::state::State;
+use crate::core::state::exits::WORKER_DIED;
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
 use crate::rows::note::{JobNote, NotedAttempt};
 
@@ -129,7 +130,7 @@ impl State {
                     "--invisible-duration and --consume-timeout"
                 }
             )),
-            PresumedDead(_) => Some("its worker died".to_owned()),
+            PresumedDead(_) => Some(WORKER_DIED.to_owned()),
             Released(Stopped { .. } | Interrupted { .. }) => Some("its worker stopped".to_owned()),
             _ => None,
         };

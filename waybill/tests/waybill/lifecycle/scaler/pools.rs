@@ -13,7 +13,11 @@ impl BrokerRig {
     /// Reports on group `g` as the operator does.
     pub(crate) async fn report_pool(&self, pool: Option<Pool>) {
         let drains = DrainList { group: "g".into(), ..DrainList::default() };
-        let request = waybill_admin::groups::report_workload(&WorkloadReport { drains, pool });
+        let request = waybill_admin::groups::report_workload(&WorkloadReport {
+            drains,
+            pool,
+            exits: Vec::new(),
+        });
         let answer = self.broker.handle_boxed(&Peer::local(), request.command()).await;
         assert!(request.read(answer.expect("an answer")).expect("success").is_some());
     }

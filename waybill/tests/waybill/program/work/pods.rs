@@ -16,7 +16,7 @@ impl Shop {
         let drain = WorkerDrain { ends_in_ms: Some(ends_in_ms), ..WorkerDrain::default() };
         let list = DrainList { group: "workers".into(), workers: [(host.into(), drain)].into() };
         let mut frame = bytes::BytesMut::new();
-        let report = WorkloadReport { drains: list, pool: None };
+        let report = WorkloadReport { drains: list, ..Default::default() };
         encode(&waybill_admin::groups::report_workload(&report).command(), &mut frame);
         let mut broker = TcpStream::connect(&self.waybill.broker).expect("a connection");
         broker.write_all(&frame).expect("open");
