@@ -40,3 +40,6 @@ pub(crate) use sidecars::SidecarLink;
 pub use sweep::ExpiredWorker;
 pub(in crate::core) use sweep::Sweep;
 pub(crate) use table::Workers;
+
+#[cfg(test)]
+mod tests;

@@ -4,6 +4,8 @@
 //! worker, and the time after which any other worker must get it.
 
 use serde_json::{Value, json};
+use waybill_broker::Peer;
+use waybill_net::remoting::server::Handler as _;
 use waybill_protocol::internal::members::UPTIME_MS;
 use waybill_protocol::job::{JobName, JobState, JobStatus, status_request};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -36,6 +38,8 @@ enum Event {
     Heartbeat(usize),
     /// That sidecar loses the worker, and releases its job unless the other one has the worker.
     Loss(usize),
+    /// The first sidecar's connection to the broker breaks.
+    Break,
     /// The worker asks for a further job.
     Receive,
     /// Another worker of the first sidecar is heard of.
@@ -45,11 +49,12 @@ enum Event {
     Restart,
 }
 
-const EVENTS: [Event; 9] = [
+const EVENTS: [Event; 10] = [
     Event::Heartbeat(0),
     Event::Heartbeat(1),
     Event::Loss(0),
     Event::Loss(1),
+    Event::Break,
     Event::Receive,
     Event::Neighbour,
     Event::Seconds(18),
@@ -92,6 +97,7 @@ impl Promise {
     fn allows(&self, event: Event) -> bool {
         match event {
             Event::Loss(sidecar) => self.kind != Kind::Polling && self.vouched_s[sidecar] > 0,
+            Event::Break => self.vouched_s[0] > 0,
             // Its outage ended with the restart, so it has let its lease expire.
             Event::Heartbeat(_) | Event::Receive
                 if self.kind == Kind::Polling && self.is_awaited =>
@@ -132,6 +138,8 @@ impl Promise {
                 self.is_lost = false;
                 self.is_awaited = false;
             }
+            // Even a lease whose length the worker chose then ends with its heartbeats.
+            Event::Break => self.kept_s = self.kept_s.min(self.vouched_s[0].max(self.vouched_s[1])),
             Event::Neighbour => {}
             Event::Seconds(seconds) => {
                 let [first_s, second_s] = &mut self.vouched_s;
@@ -169,6 +177,10 @@ fn extend(promise: &Promise, path: &mut Vec<Event>, depth: usize, all: &mut Vec<
             path.pop();
         }
     }
+}
+
+fn peer(sidecar: usize) -> Peer {
+    Peer { connection: sidecar as u64 + 1, ..Peer::local() }
 }
 
 /// One worker and its job. Topic, group, job, host and sidecars are named after the sequence.
@@ -214,7 +226,8 @@ impl Player {
     async fn report(&self, sidecar: usize, mut body: Value) -> Handover {
         body["sidecarId"] = format!("{}-{sidecar}", self.name).into();
         let command = Command::request(own::VOUCH_FOR_CLIENTS).with_body(body.to_string());
-        self.rig.ok(command).await.json().unwrap()
+        let answer = self.rig.broker.handle_boxed(&peer(sidecar), command).await;
+        answer.unwrap().json().unwrap()
     }
 
     async fn receive(&self, client: &str) -> Option<Got> {
@@ -268,6 +281,7 @@ impl Player {
                 }
                 self.pass(1).await;
             }
+            Event::Break => self.rig.broker.on_close(&peer(0), true),
             Event::Receive => drop(self.receive(&worker).await),
             Event::Neighbour => drop(self.report(0, json!({ "alive": [self.neighbour()] })).await),
             Event::Seconds(seconds) => self.pass(seconds).await,
