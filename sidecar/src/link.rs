@@ -1,7 +1,7 @@
 //! A client's connection as its calls see it: the user who pays for it, and the side that ended it.
 //!
 //! Only a close by the client proves that it has departed. A silent client may be busy or
-//! suspended. The close is a *death* if it comes from the worker's own socket: see [`Link::has_died`].
+//! suspended. A close from a worker's own socket is its death.
 
 use std::io;
 use std::net::SocketAddr;

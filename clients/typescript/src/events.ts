@@ -17,7 +17,7 @@ export interface Target {
   ca?: string;
 }
 
-/** A connection that the caller has opened, and that must not be closed while its stream is open. */
+/** A connection that the caller has opened, and that is reset if it is given up. */
 export interface OwnSocket {
   socket: Socket;
   reset(): void;
@@ -29,6 +29,7 @@ export async function* readEvents<Event>(
   { body, signal, own }: { body?: object; signal?: AbortSignal; own?: OwnSocket },
 ): AsyncGenerator<Event, void> {
   const method = body ? "POST" : "GET";
+  const hasTls = origin.startsWith("https:");
   const options = {
     method,
     path: prefix + path,
@@ -36,10 +37,13 @@ export async function* readEvents<Event>(
     ca,
     timeout: SILENCE_MS,
     ...(own
-      ? { createConnection: () => own.socket.setTimeout(SILENCE_MS) }
+      ? {
+          createConnection: () => own.socket.setTimeout(SILENCE_MS),
+          defaultPort: hasTls ? 443 : 80,
+        }
       : { agent: false, signal }),
   };
-  const request = (origin.startsWith("https:") ? https : http)(origin, options);
+  const request = (hasTls ? https : http)(origin, options);
   const giveUp = (reason: string) => {
     own?.reset();
     request.destroy(new Error(reason));

@@ -283,7 +283,7 @@ impl<S> ClientTable<S> {
         }
     }
 
-    /// Records the death of a consumer whose last stream has just closed. Returns whether it counts.
+    /// Records the death of a consumer whose last stream has closed. Returns whether it counts.
     pub(super) fn record_death(&mut self, now_ms: i64, client_id: &str) -> bool {
         let Some(client) = self.find_registered(client_id) else { return false };
         let is_session = client.is_session(client_id);

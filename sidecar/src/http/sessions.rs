@@ -47,7 +47,7 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     let terms = StreamTerms {
         length: duration("forMs", for_ms)?,
         after_ping: ping_ms.map(|ms| duration("pingMs", ms)).transpose()?,
-        // Any other text, such as the path of a socket to a proxy, is not the peer's address either.
+        // Any other text, such as the path of a socket to a proxy, matches no peer either.
         local_address: local_address.and_then(|text| text.parse().ok()),
     };
     if concurrency == Some(0) {

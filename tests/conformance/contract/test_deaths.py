@@ -41,7 +41,8 @@ def loses_its_keeper(scene):
     cases = Cases(scene, Python, is_long=False)
     pid = cases.pair().processes[0].pid
     cases.finish("other")
-    (keeper,) = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    lists = Path(f"/proc/{pid}/task").glob("*/children")
+    (keeper,) = [child for path in lists for child in path.read_text().split()]
     os.kill(int(keeper), signal.SIGKILL)
     assert cases.runs_for(GRACE_S + 3, "job") == "runs once"
 

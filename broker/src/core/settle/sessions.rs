@@ -102,7 +102,7 @@ impl Settler {
         }
     }
 
-    /// Records what a sidecar says of its sessions, and wakes `listener` whenever they may have news.
+    /// Records what a sidecar says of its sessions, and wakes `listener` at any news of them.
     pub(crate) fn follow_sessions(&self, sessions: &[KnownSession], listener: &Arc<Notify>) {
         let now_ms = self.state.now();
         let mut table = self.state.workers.lock();

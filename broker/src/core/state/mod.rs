@@ -1,6 +1,6 @@
 //! The tables that all layers share, creation on first use, and reading the log.
 //!
-//! It may use only `ends`, `workers` and `ledger`. It stores no message, and starts or ends no lease.
+//! It may use only `ends`, `workers` and `ledger`. It stores no message, and changes no lease.
 //!
 //! - `catalog`, `attributes`, `validate`: the settings of topics and groups
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use

@@ -92,7 +92,7 @@ impl Session {
         missed
     }
 
-    /// Forgets old stops, also in `owners`. Returns `false` if the whole session is to be forgotten.
+    /// Forgets old stops, also in `owners`. Returns `false` if the session is over.
     pub(super) fn expire(
         &mut self,
         now_ms: i64,

@@ -1,8 +1,9 @@
 """Keeps the sockets of a worker's streams open for exactly as long as the worker lives.
 
 The server takes a plain close of such a socket for the worker's death. But the keeper, which reads
-the streams, may be killed alone. So it sends copies of its sockets to the worker over a socket pair.
-The worker leaves them unread, which needs no running thread, and the kernel closes them at its death.
+the streams, may be killed alone. So it sends copies of its sockets to the worker over a socket
+pair. The worker leaves them unread, which needs no running thread, and the kernel closes them at
+its death.
 """
 
 import contextlib

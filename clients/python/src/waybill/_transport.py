@@ -110,7 +110,7 @@ class Transport:
     async def session_events(
         self, path: str, fields: Fields, shared: SharedSockets
     ) -> AsyncGenerator[tuple[str, Fields], None]:
-        """Like `events`, on a connection whose plain close tells the server of the worker's death."""
+        """Like `events`, on a connection whose plain close means the worker's death."""
         connection = cast(AsyncConnection, await self._connect())
         try:
             own = connection.copy_socket()
