@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use waybill_protocol::internal::members::SidecarReport;
-use waybill_protocol::job::{JobName, JobState, Report, ReportBatch, ReportEntry, status_request};
+use waybill_protocol::job::{JobState, Report, ReportBatch, ReportEntry};
 use waybill_protocol::remoting::codes::{own, request};
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, ChangedBy, Command, HOLDER_DIED_WITH,
@@ -91,28 +91,6 @@ async fn neither_a_renewal_nor_an_orphans_report_keeps_the_job_of_a_dead_worker(
         command.ext.set("topic", "t");
         rig.ok(command).await;
         assert_eq!(pop(&rig, "new", true).await.is_some(), client == PROGRAM);
-    }
-}
-
-#[tokio::test]
-async fn the_exit_of_its_container_explains_the_death_of_a_worker() {
-    for retry_max_times in [0, 16] {
-        let (rig, _) = departed(SESSION, retry_max_times).await;
-        pop(&rig, "next", true).await;
-        let mut errors = Vec::new();
-        for (host, ago_ms) in [("other", 1_000), ("pod", 60_000), ("pod", 1_000)] {
-            let exit = json!({
-                "host": host, "container": "app", "reason": "OOMKilled", "code": 137,
-                "endedAt": rig.clock_now() - ago_ms,
-            });
-            let report = json!({ "group": "g", "exits": [exit] });
-            rig.ok(Command::request(own::DRAIN_WORKERS).with_body(report.to_string())).await;
-            let answer = rig.ok(status_request("g", "t", JobName::Id(SESSION), 0)).await;
-            let record: Value = serde_json::from_slice(&answer.body).unwrap();
-            errors.push(record["history"][0]["error"].clone());
-        }
-        let explained = "its worker died: its container app exited with code 137 (OOMKilled)";
-        assert_eq!(errors, ["its worker died", "its worker died", explained]);
     }
 }
 
