@@ -62,8 +62,8 @@ def test_the_guide_runs(site):
             output = site.python(file).splitlines()
             if expected := re.findall(r"print\(.*\)  +# (.*)", code):
                 assert output == expected, file.name
-    scheduled = "/v1/topics/reports/groups/reports/jobs?state=scheduled"
-    until("a tick is stored", lambda: b"tick/report/" in servers.fetch(site.endpoint, scheduled)[1])
+    schedule = "/v1/queues/reports/schedules/report"
+    until("the schedule is stored", lambda: servers.fetch(site.endpoint, schedule)[0] == 200)
 
 
 def test_mypy_accepts_the_guide_and_finds_wrong_arguments(tmp_path):
