@@ -32,7 +32,7 @@ pub(crate) fn encode(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> fm
     }
     type Value = fn(&Index, i64) -> f64;
     let gauges: [(&str, &str, Value); 3] = [
-        ("waybill_schedules", "Schedules of a job queue", |index, _| index.count() as f64),
+        ("waybill_schedules_defined", "Schedules of a job queue", |index, _| index.count() as f64),
         ("waybill_schedules_paused", "Schedules that are paused", |index, _| index.paused() as f64),
         (
             "waybill_schedule_late_seconds",
