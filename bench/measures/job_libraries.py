@@ -161,12 +161,15 @@ class Rig:
         load |= {"system": side.system, "count": side.count, "at_once": side.at_once}
         load["warm"] = side.count // 4
         options = {"stdout": subprocess.PIPE, "env": VARIABLES | {"WAYBILL_ENDPOINT": address}}
+        # The search for children takes a while, which would blur the shorter measurements.
+        has_children = side.system in ("processes", "prefork") and load["action"] == "work"
+        client_us = usage.family_cpu_us if has_children else usage.cpu_us
         with command.running(*side.program, json.dumps(load), **options) as process:
 
             def line() -> tuple[str, float, float]:
                 if not (text := process.stdout.readline()):
                     raise LoadError(f"the client has failed, or took over {LIMIT_S} s: {load}")
-                return text, usage.cpu_us(process.pid), sum(map(usage.cpu_us, pids))
+                return text, client_us(process.pid), sum(map(usage.cpu_us, pids))
 
             (limit := threading.Timer(LIMIT_S, command.kill, [process])).start()
             try:

@@ -25,6 +25,21 @@ def cpu_us(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2) * 1e6
 
 
+def family_cpu_us(pid: int) -> float:
+    """Like `cpu_us`, with the process's living descendants."""
+    children: dict[int, list[int]] = {}
+    for stat in pathlib.Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            parent = int(stat.read_text().rpartition(")")[2].split()[1])
+            children.setdefault(parent, []).append(int(stat.parent.name))
+    family, total = [pid], 0.0
+    for member in family:
+        family += children.get(member, [])
+        with contextlib.suppress(OSError):
+            total += cpu_us(member)
+    return total
+
+
 def resident_mib(pid):
     """VmRSS of a process."""
     for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines():
