@@ -223,6 +223,42 @@ class Cases:
                 scene.reaches(job)
         return seen
 
+    def outlives(self, job, options):
+        """The only worker gets a job that never returns. Revived if necessary, it runs the next."""
+        scene = self.scene
+        self.create_group(f"--retry-max-times 0 {options}")
+        scene.send(job)
+        worker = self.kind(scene, "first", self.route())
+        process, begun = worker.processes[0], scene.begin(job)
+        scene.send("next")
+
+        def goes_on():
+            worker.revive()
+            return self.attempts("next") and scene.status(job)["state"] == "failed"
+
+        scene.until("the queue goes on", goes_on, 180)
+        scene.reaches("next")
+        assert scene.begin("next").pid != begun.pid and self.attempts("next") == [1]
+        assert process.poll() != 0
+        return "its process is replaced" if process.poll() is None else "the worker exits"
+
+    def hung(self):
+        return self.outlives("hung", f"--job-timeout {TIMEOUT_S}s")
+
+    def crashed(self):
+        return self.outlives("crashing", "")
+
+    def rolled_out(self):
+        scene = self.scene
+        self.create_group("--retry-max-times 0")
+        scene.send("job", body={"name": "job", "language": "fi"})
+        self.kind(scene, "old", self.route())
+        scene.until("the old worker has seen it", lambda: scene.status("job").get("unknownSince"))
+        self.kind(scene, "new", self.route())
+        scene.reaches("job")
+        begun = [event[:2] for event in scene.events("begin", "job")]
+        return "waits for new code" if begun == [("new", 1)] else f"begins as {begun}"
+
     def survives(self, outage, endpoint=None):
         """One job ends during the outage, and one long after it. Both workers then work on."""
         scene = self.scene

@@ -22,6 +22,7 @@ class Worker:
     sidecars = 1
     group_options = ""
     is_library = False
+    has_children = False
 
     def __init__(self, scene, name, endpoint, concurrency=1):
         self.scene, self.name, self.endpoint, self.concurrency = scene, name, endpoint, concurrency
@@ -69,6 +70,8 @@ class Python(Library):
 
 
 class PythonProcesses(Library):
+    has_children = True
+
     def commands(self):
         return [[sys.executable, "-m", "waybill", "library", "--processes", self.concurrency]]
 
@@ -80,6 +83,13 @@ class PythonProcesses(Library):
 class TypeScript(Library):
     def commands(self):
         return [["node", WORKERS / "library.mjs"]]
+
+
+class TypeScriptProcesses(Library):
+    has_children = True
+
+    def commands(self):
+        return [["node", WORKERS / "library.mjs", "processes"]]
 
 
 class CeleryPrefork(Library):
@@ -186,5 +196,5 @@ class Push(Worker):
 
 
 CELERY = (CeleryPrefork, CelerySolo, CeleryThreads, CeleryGevent)
-LIBRARIES = (Python, PythonProcesses, TypeScript)
+LIBRARIES = (Python, PythonProcesses, TypeScript, TypeScriptProcesses)
 KINDS = (*LIBRARIES, *CELERY, Program, Handler, Session, Balanced, Nginx, Polling, Push)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from contract.cases import Cases
-from contract.kinds import KINDS, CeleryPrefork, Polling, Push, Python, Session
+from contract.kinds import KINDS, CeleryPrefork, Polling, Push, Python, PythonProcesses, Session
 
 
 class Row(NamedTuple):
@@ -57,8 +57,33 @@ ROWS = (
 )
 
 
-def markdown():
-    columns = {kind.column: kind for kind in KINDS}
-    lines = [["Event", *columns], *([row.title, *map(row.cell, columns.values())] for row in ROWS)]
+class LibraryRow(NamedTuple):
+    """A case that only the libraries have."""
+
+    case: Callable
+    title: str
+    plain: str
+    with_children: str
+
+    def cell(self, kind):
+        return self.with_children if kind.has_children else self.plain
+
+
+EXITS, REPLACED = "the worker exits", "its process is replaced"
+WAITS = "waits for new code"
+LIBRARY_ROWS = (
+    LibraryRow(Cases.hung, "The job hangs in native code, in the only slot", EXITS, REPLACED),
+    LibraryRow(Cases.crashed, "The job crashes in native code", EXITS, REPLACED),
+    LibraryRow(Cases.rolled_out, "The job has a parameter that old code lacks", WAITS, WAITS),
+)
+
+
+def tables():
+    yield markdown(ROWS, {kind.column: kind for kind in KINDS})
+    yield markdown(LIBRARY_ROWS, {"Library": Python, "With child processes": PythonProcesses})
+
+
+def markdown(rows, columns):
+    lines = [["Event", *columns], *([row.title, *map(row.cell, columns.values())] for row in rows)]
     head, *body = (f"| {' | '.join(cells)} |\n" for cells in lines)
     return "".join([head, "|---" * len(lines[0]) + "|\n", *body])

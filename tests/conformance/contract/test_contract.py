@@ -8,7 +8,7 @@ from harness.fixtures import selected
 
 from contract import table
 from contract.cases import Cases
-from contract.kinds import CELERY, KINDS, CeleryPrefork, CelerySolo
+from contract.kinds import CELERY, KINDS, LIBRARIES, CeleryPrefork, CelerySolo
 from contract.scene import marked, side_by_side
 
 pytestmark = pytest.mark.xdist_group("contract")
@@ -35,6 +35,10 @@ CELLS = {
     for case in cases
     for kind in KINDS
     if length == "long" or case in quick_cases(kind)
+} | {
+    f"quick-{row.case.__name__}-{kind.__name__.lower()}": (row, kind, False)
+    for row in table.LIBRARY_ROWS
+    for kind in LIBRARIES
 }
 
 
@@ -65,4 +69,5 @@ def test_cell(seen, name):
 
 def test_the_manual_has_the_table():
     page = (ROOT / "docs/workers.md").read_text()
-    assert f"\n\n{table.markdown()}\n" in page, f"docs/workers.md needs:\n{table.markdown()}"
+    for text in table.tables():
+        assert f"\n\n{text}\n" in page, f"docs/workers.md needs:\n{text}"

@@ -27,6 +27,18 @@ def block_interpreter(name):
         ctypes.PyDLL(None).flock(gate.fileno(), fcntl.LOCK_SH)  # PyDLL keeps the GIL.
 
 
+def fail_natively(name):
+    import ctypes
+    import resource
+
+    if name == "crashing":
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        ctypes.string_at(0)
+    mutex = ctypes.create_string_buffer(128)
+    for _ in range(2):
+        ctypes.CDLL(None).pthread_mutex_lock(mutex)
+
+
 def report_progress(token):
     from urllib.request import urlopen
 
@@ -49,6 +61,8 @@ def run(name, attempt, token, is_told, victim=None, report=report_progress):
         raise RuntimeError("this worker fails every job")
     if name == "blocking":
         block_interpreter(name)
+    if name in ("hung", "crashing"):
+        fail_natively(name)
     while is_held(f"{name}-progress"):
         report(token)
         time.sleep(1)

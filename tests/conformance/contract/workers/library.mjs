@@ -2,6 +2,7 @@
 import { appendFileSync, existsSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue } from "../../../../clients/typescript/dist/index.js";
+import { z } from "../../../../clients/typescript/node_modules/zod/index.js";
 
 const { WORKER_NAME, CONCURRENCY } = process.env;
 // A neighbour outlasts the poison job, so it succeeds only apart from that.
@@ -9,9 +10,11 @@ const DURATIONS_MS = { poison: 1000, neighbour: 3000, backlog: 200 };
 const isHeld = (gate) => existsSync(`${gate}.held`);
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
+const hasChildren = process.argv.includes("processes");
 const queue = new Queue("greetings");
+const added = WORKER_NAME === "new" ? { language: z.string().default("en") } : {};
 
-queue.job("run", async ({ name }, job) => {
+queue.job("run", z.strictObject({ name: z.string(), ...added }), async ({ name }, job) => {
   const note = (event) => {
     const seconds = Number(process.hrtime.bigint()) / 1e9;
     const fields = [event, name, WORKER_NAME, job.attempt, process.pid, seconds];
@@ -20,6 +23,8 @@ queue.job("run", async ({ name }, job) => {
   note("begin");
   if (WORKER_NAME === "sick") throw new Error("this worker fails every job");
   while (name === "blocking" && isHeld(name)) block(250);
+  if (name === "hung") block(Infinity);
+  if (name === "crashing") process.kill(process.pid, "SIGSEGV");
   while (isHeld(`${name}-progress`)) {
     job.progress(0, "working");
     await sleep(1000);
@@ -32,9 +37,10 @@ queue.job("run", async ({ name }, job) => {
     });
   }
   await sleep(DURATIONS_MS[name.split("-")[0]] ?? 0);
-  if (name === "poison") process.kill(process.pid, "SIGKILL");
+  // The death of a child process would not be that of its worker.
+  if (name === "poison") process.kill(hasChildren ? process.ppid : process.pid, "SIGKILL");
   note("end");
   return "done";
 });
 
-await queue.work({ concurrency: Number(CONCURRENCY) });
+await queue.work({ [hasChildren ? "processes" : "concurrency"]: Number(CONCURRENCY) });
