@@ -92,7 +92,10 @@ def test_psycopg(shop):
         with connection.transaction() as transaction, connection.cursor() as cursor:
             for target in (transaction, cursor):
                 assert notes.within(target, id="own").send("once").id == "own"
-    assert notes.sent() == ["before", "later", "once"]
+    with connection.transaction():
+        connection.cursor_factory = psycopg.RawCursor
+        notes.within(connection).send("raw")
+    assert notes.sent() == ["before", "later", "once", "raw"]
     with pytest.raises(psycopg.errors.InvalidParameterValue, match="exclude each other"):
         notes.within(connection, priority=1, order_key="a").send("never")
 
@@ -108,6 +111,9 @@ def test_sqlalchemy(shop):
     assert notes.sent() == ["before", "before", "later", "later", "own"]
     with pytest.raises(TypeError, match="not a Engine"):
         notes.within(engine).send("outside")
+    users = sqlalchemy.Table("users", sqlalchemy.MetaData())
+    with Session(binds={users: engine}) as session, pytest.raises(TypeError, match="mapper"):
+        notes.within(session).send("unbound")
 
 
 def test_asynchronous_drivers(shop, monkeypatch):

@@ -115,14 +115,16 @@ def test_the_trigger_and_the_grants_of_the_manual(shop):
     blocks = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)```", page, re.DOTALL))
     admin = shop.cluster.primary.sql
     shop.sql("create table users (id int)")
-    admin("create role shop; create role relay login; grant insert on users to shop")
+    admin("create role shop; create role relay login")
     admin("grant usage on schema waybill to shop")
     send = "set role shop; select waybill.send('mails', 'welcome')"
     with pytest.raises(Exception, match="permission denied for function send"):
         admin(send)
     shop.sql(blocks["Trigger"] + blocks["Permissions"])
     shop.install()
-    admin(f"{send}; insert into users values (17)")
+    admin(send)
+    admin("create role clerk; grant insert on users to clerk")
+    admin("set role clerk; insert into users values (17)")
     with pytest.raises(Exception, match="permission denied for table outbox"):
         admin("set role shop; select from waybill.outbox")
     shop.send("mails", messageGroup="unordered")

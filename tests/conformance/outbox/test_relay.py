@@ -101,6 +101,21 @@ def test_a_job_of_another_function_does_not_stand_in_for_a_row(shop):
     assert [row["function"] for row in shop.outbox("rejected")["rows"]] == ["g"]
 
 
+def test_the_rows_of_misspelt_queues_are_moved_or_dropped(shop):
+    shop.queue("spelt")
+    read = shop.reader("spelt")
+    ids = [shop.send(queue) for queue in ("splet", "slept", "splet", "retired")]
+    assert "no job queue has this name" in shop.fails("relay", shop.url, "--until-empty")
+    assert "--to" in shop.fails("resend", shop.url, "--waiting", "--queue=splet", code=2)
+    assert "letters" in shop.fails("resend", shop.url, "--waiting", "--all", "--to=a'b", code=2)
+    words = "--waiting", "--queue=splet", "--queue=slept", "--to=spelt"
+    assert shop.outbox("resend", *words) == {"resent": 3}
+    assert shop.outbox("drop", "--waiting", "--queue=retired") == {"dropped": 1}
+    assert shop.flush() == 3 and [job["messageId"] for job in read()] == ids[:3]
+    shop.send("retired")
+    assert shop.outbox("drop", "--waiting", "--all") == {"dropped": 1}
+
+
 def test_large_rows_pass(shop):
     shop.queue("large")
     large = "select waybill.send('large', 'f', json_build_object('a', repeat('\"', %s)))"

@@ -10,13 +10,15 @@ use waybill_postgres::Error;
 
 use super::database::{Connection, Database, DatabaseOptions, column};
 use super::schema::VERSION;
+use crate::commands::queue::queue_name;
 use crate::failure::Failure;
 use crate::output::{self, Format, counted, table};
 use crate::{quantity, timestamp};
 
 /// These statements may read a whole backlog.
 const PATIENCE: Duration = Duration::from_secs(120);
-const SELECTED: &str = "($1 IS NULL OR queue = $1) AND ($2 IS NULL OR fields ->> 'messageId' = $2)";
+const SELECTED: &str =
+    "(cardinality($1) = 0 OR queue = ANY ($1)) AND ($2 IS NULL OR fields ->> 'messageId' = $2)";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
@@ -26,9 +28,9 @@ pub(crate) struct StatusArgs {
 
 #[derive(Debug, Default, clap::Args)]
 struct Selection {
-    /// Only the rows of this job queue
+    /// Only the rows of this job queue; may be repeated
     #[arg(long, value_name = "NAME")]
-    queue: Option<String>,
+    queue: Vec<String>,
     /// Only the rows with this job id
     #[arg(long, value_name = "ID")]
     id: Option<String>,
@@ -51,19 +53,28 @@ pub(crate) struct ChangeArgs {
     database: DatabaseOptions,
     #[command(flatten)]
     selection: Selection,
-    /// All rejected rows
+    /// All rejected rows, or all that wait
     #[arg(long, conflicts_with_all = ["queue", "id"], required_unless_present_any = ["queue", "id"])]
     all: bool,
+    /// Take the rows that wait instead, as for a queue that will never exist. A relay may be
+    /// sending them at this moment
+    #[arg(long)]
+    waiting: bool,
+}
+
+impl ChangeArgs {
+    fn table(&self) -> &'static str {
+        if self.waiting { "outbox" } else { "outbox_rejected" }
+    }
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DropArgs {
+pub(crate) struct ResendArgs {
     #[command(flatten)]
     rows: ChangeArgs,
-    /// Drop the rows that wait instead, as for a queue that will never exist. A relay may be
-    /// sending them at this moment
-    #[arg(long, conflicts_with = "all")]
-    waiting: bool,
+    /// Send the rows to this job queue instead of their own
+    #[arg(long, value_name = "NAME", value_parser = queue_name, required_if_eq("waiting", "true"))]
+    to: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -109,7 +120,8 @@ impl Visit {
         convert: impl Fn(&Row) -> Result<T, Error>,
     ) -> Result<Vec<T>, Failure> {
         let Selection { queue, id } = selection;
-        let rows = self.connection.query(text, &[(queue, Type::TEXT), (id, Type::TEXT)]).await;
+        let rows =
+            self.connection.query(text, &[(queue, Type::TEXT_ARRAY), (id, Type::TEXT)]).await;
         let converted = rows.and_then(|rows| rows.iter().map(convert).collect());
         converted.map_err(|error| self.database.failure(&error))
     }
@@ -200,28 +212,32 @@ pub(super) async fn rejected(args: ListArgs, format: Format) -> Result<(), Failu
     })
 }
 
-pub(super) async fn resend(args: ChangeArgs, format: Format) -> Result<(), Failure> {
-    let mut visit = Visit::begin(args.database).await?;
+pub(super) async fn resend(args: ResendArgs, format: Format) -> Result<(), Failure> {
+    let table = args.rows.table();
+    let ChangeArgs { database, selection, .. } = args.rows;
+    let mut visit = Visit::begin(database).await?;
     let schema = visit.connection.schema();
+    // A valid name has no character that a literal would have to escape.
+    let queue = args.to.map_or("queue".to_owned(), |name| format!("'{name}'"));
     let text = format!(
-        "WITH gone AS (DELETE FROM {schema}.outbox_rejected WHERE {SELECTED} RETURNING *),
+        "WITH gone AS (DELETE FROM {schema}.{table} WHERE {SELECTED} RETURNING *),
         back AS (INSERT INTO {schema}.outbox (queue, fields, body)
-          SELECT queue, fields, body FROM gone ORDER BY number)
+          SELECT {queue}, fields, body FROM gone ORDER BY number)
         SELECT count(*) FROM gone"
     );
-    let count = check_found(visit.number(&text, &args.selection).await?, &args.selection)?;
+    let count = check_found(visit.number(&text, &selection).await?, &selection)?;
     output::print(format, &json!({"resent": count}), |_| {
         format!("returned {} to the outbox", counted(count, "row", "rows"))
     })
 }
 
-pub(super) async fn drop_rows(args: DropArgs, format: Format) -> Result<(), Failure> {
-    let ChangeArgs { database, selection, .. } = args.rows;
+pub(super) async fn drop_rows(args: ChangeArgs, format: Format) -> Result<(), Failure> {
+    let table = args.table();
+    let ChangeArgs { database, selection, .. } = args;
     let mut visit = Visit::begin(database).await?;
     let schema = visit.connection.schema();
-    let name = if args.waiting { "outbox" } else { "outbox_rejected" };
     let text = format!(
-        "WITH gone AS (DELETE FROM {schema}.{name} WHERE {SELECTED} RETURNING 1)
+        "WITH gone AS (DELETE FROM {schema}.{table} WHERE {SELECTED} RETURNING 1)
         SELECT count(*) FROM gone"
     );
     let count = check_found(visit.number(&text, &selection).await?, &selection)?;

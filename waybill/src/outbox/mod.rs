@@ -42,17 +42,18 @@ Example:
 Example:
   waybill outbox rejected \"$DATABASE_URL\" --queue mails")]
     Rejected(inspect::ListArgs),
-    /// Return rejected rows to the outbox, once the cause is removed
+    /// Return rejected rows to the outbox, once the cause is removed, or move rows to another queue
     #[command(after_help = "\
-Example:
-  waybill outbox resend \"$DATABASE_URL\" --queue mails")]
-    Resend(inspect::ChangeArgs),
+Examples:
+  waybill outbox resend \"$DATABASE_URL\" --queue mails
+  waybill outbox resend \"$DATABASE_URL\" --waiting --queue misspelt --to mails")]
+    Resend(inspect::ResendArgs),
     /// Delete rejected rows
     #[command(after_help = "\
 Examples:
   waybill outbox drop \"$DATABASE_URL\" --all
-  waybill outbox drop \"$DATABASE_URL\" --waiting --queue misspelt")]
-    Drop(inspect::DropArgs),
+  waybill outbox drop \"$DATABASE_URL\" --waiting --queue retired")]
+    Drop(inspect::ChangeArgs),
 }
 
 #[derive(Debug, clap::Args)]

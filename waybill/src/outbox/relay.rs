@@ -19,13 +19,11 @@ use super::lane::{Lane, PATIENCE};
 use super::metrics::Metrics;
 use super::rows;
 use super::sender::Outcome;
-use super::turns::{LONGEST_PAUSE, TurnEnd, Turns};
+use super::turns::{LANES, LONGEST_PAUSE, TurnEnd, Turns};
 use crate::commands::message::client::Endpoint;
 use crate::failure::Failure;
 use crate::output::{self, Format, counted};
 
-/// The queues that are sent at once. A slow one then holds up no other.
-const LANES: usize = 4;
 /// A lasting obstacle is logged this often.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 

@@ -97,6 +97,11 @@ impl Sender {
             Ok(ErrorAnswer { error }) if error.status == 0 && status == StatusCode::BAD_REQUEST => {
                 "the sidecar is older than this relay; upgrade it".to_owned()
             }
+            // The sidecar speaks of a missing topic, also if a plain one has the name.
+            Ok(_) if status == StatusCode::NOT_FOUND => {
+                "no job queue has this name; start its worker, or see `waybill outbox resend --help`"
+                    .to_owned()
+            }
             Ok(ErrorAnswer { error }) => error.message,
             Err(_) => format!("HTTP status {status} from a server that is no Waybill sidecar"),
         };

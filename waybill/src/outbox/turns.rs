@@ -12,6 +12,11 @@ pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// An old snapshot, as of `pg_dump`, keeps deleted rows, which each poll then reads. A pause of this
 /// many times its duration keeps the database's work small.
 const PAUSE_PER_POLL: u32 = 20;
+/// The queues that are sent at once. A slow one then holds up no other.
+pub(super) const LANES: usize = 4;
+/// The lanes that blocked queues may take. Hundreds of missing queues are each tried once a second,
+/// and would otherwise stand in front of every good row.
+const LANES_FOR_BLOCKED: usize = LANES / 2;
 
 /// The end of a queue's turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +34,8 @@ pub(super) enum TurnEnd {
 struct Queue {
     /// Whether it waits for its turn, or has it.
     is_active: bool,
+    /// Whether no row has passed in its last turn.
+    is_blocked: bool,
     /// The end and the length of its last rest.
     rest: Option<(Instant, Duration)>,
 }
@@ -37,6 +44,9 @@ struct Queue {
 pub(super) struct Turns {
     queues: HashMap<String, Queue>,
     line: VecDeque<String>,
+    blocked_line: VecDeque<String>,
+    /// The blocked queues that have their turn.
+    blocked_turns: usize,
     sent_at: Option<Instant>,
     last_poll: Duration,
 }
@@ -50,7 +60,8 @@ impl Turns {
             let queue = self.queues.entry(name.clone()).or_default();
             if !queue.is_active && queue.rest.is_none_or(|(end, _)| end <= now) {
                 queue.is_active = true;
-                self.line.push_back(name);
+                let line = if queue.is_blocked { &mut self.blocked_line } else { &mut self.line };
+                line.push_back(name);
             }
         }
         // One slow poll says more about the machine's load than about the table.
@@ -62,18 +73,30 @@ impl Turns {
     }
 
     pub(super) fn begin(&mut self) -> Option<String> {
+        if self.blocked_turns < LANES_FOR_BLOCKED
+            && let Some(name) = self.blocked_line.pop_front()
+        {
+            self.blocked_turns += 1;
+            return Some(name);
+        }
         self.line.pop_front()
     }
 
     pub(super) fn end(&mut self, name: String, end: TurnEnd, now: Instant) {
         let queue = self.queues.entry(name.clone()).or_default();
+        if queue.is_blocked {
+            self.blocked_turns -= 1;
+        }
         let rest = match (end, queue.rest) {
             (TurnEnd::Emptied | TurnEnd::More, _) => None,
             (TurnEnd::Blocked, Some((_, last))) => Some((2 * last).min(LONGEST_PAUSE)),
             (TurnEnd::Blocked | TurnEnd::Slowed, _) => Some(FIRST_REST),
         };
-        *queue =
-            Queue { is_active: end == TurnEnd::More, rest: rest.map(|rest| (now + rest, rest)) };
+        *queue = Queue {
+            is_active: end == TurnEnd::More,
+            is_blocked: end == TurnEnd::Blocked,
+            rest: rest.map(|rest| (now + rest, rest)),
+        };
         if end != TurnEnd::Blocked {
             self.sent_at = Some(now);
         }
@@ -116,6 +139,23 @@ mod tests {
             }
         }
         assert_eq!(tries[..9], [0, 25, 75, 175, 375, 775, 1_575, 2_575, 3_575]);
+    }
+
+    #[test]
+    fn blocked_queues_leave_lanes_to_the_others_and_each_gets_its_turn() {
+        let now = Instant::now();
+        let mut turns = Turns::default();
+        poll(&mut turns, "a b c d e", now);
+        while let Some(name) = turns.begin() {
+            turns.end(name, TurnEnd::Blocked, now);
+        }
+        let later = now + LONGEST_PAUSE;
+        poll(&mut turns, "a b c d e good", later);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| turns.begin())), ["a", "b", "good"]);
+        turns.end("good".to_owned(), TurnEnd::Emptied, later);
+        assert_eq!(turns.begin(), None);
+        turns.end("a".to_owned(), TurnEnd::More, later);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| turns.begin())), ["c", "a"]);
     }
 
     #[test]

@@ -57,13 +57,24 @@ class Outbox(NamedTuple):
             statement = self._statement(target.dialect.paramstyle)
             return (await resolve(target.exec_driver_sql(statement, values))).scalar_one()
         if has("connection") and has("flush"):  # SQLAlchemy's session
-            return await self._execute(await resolve(target.connection()), values, is_blocking)
+            try:
+                connection = await resolve(target.connection())
+            except Exception as error:
+                if type(error).__name__ != "UnboundExecutionError":
+                    raise
+                raise TypeError(
+                    "this session has no default database; pass the connection with the outbox, "
+                    'as session.connection(bind_arguments={"mapper": Order})'
+                ) from error
+            return await self._execute(connection, values, is_blocking)
         if has("fetchval") and not has("acquire"):  # asyncpg's connection, but not its pool
             return await resolve(target.fetchval(self._statement("numeric_dollar"), *values))
         if has("cursor"):  # psycopg, Django, and any other of the DB-API
             cursor = target.cursor()
+            is_raw = any(kind.__name__.endswith("RawCursor") for kind in type(cursor).__mro__)
+            statement = self._statement("numeric_dollar" if is_raw else "format")
             try:
-                await resolve(cursor.execute(self._statement("format"), values))
+                await resolve(cursor.execute(statement, values))
                 return await resolve(cursor.fetchone())
             finally:
                 if inspect.isawaitable(closing := cursor.close()):

@@ -89,7 +89,7 @@ impl Command {
     }
 }
 
-fn queue_name(text: &str) -> Result<String, String> {
+pub(crate) fn queue_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned())
 }
 
