@@ -10,13 +10,19 @@ export const ABSENCE_CAUSES =
 
 /** A connection to PostgreSQL, such as a client of `pg`. It runs a statement with `$1` to `$4`. */
 export interface Transaction {
-  query(text: string, values: string[]): PromiseLike<{ rows: unknown[] }>;
+  query(text: string, values: string[]): PromiseLike<{ rows: unknown[] } | unknown[]>;
 }
 
 /** The place of the SQL function, and the namespace of the queues. */
 export interface Outbox {
   schema: string;
   namespace: string | undefined;
+}
+
+/** Knows the pools of `pg`, pg-promise and TypeORM, which run a statement outside any transaction. */
+function isPool(target: object): boolean {
+  if ("getRepository" in target) return !("queryRunner" in target && target.queryRunner);
+  return "idleCount" in target || "$pool" in target;
 }
 
 /** Returns the job's id, which is empty with a unique key. A driver's errors pass. */
@@ -26,8 +32,7 @@ export async function sendIn(
   queue: string,
   message: wire.Message,
 ): Promise<string> {
-  // A pool would run the statement on another connection, outside the transaction.
-  if (typeof transaction?.query !== "function" || "idleCount" in transaction) {
+  if (typeof transaction?.query !== "function" || isPool(transaction)) {
     throw new TypeError("transaction must be the client that has your transaction, and no pool");
   }
   if (!/^[a-z0-9_]{1,63}$/.test(schema)) {
@@ -35,7 +40,7 @@ export async function sendIn(
   }
   const { tag, body, messageId, once, ...options } = message;
   // A driver would encode the value of a parameter of type json once more.
-  const { rows } = await transaction.query(
+  const result = await transaction.query(
     `select "${schema}".send($1::text, $2::text, $3::text::json, $4::text::json) as id`,
     [
       namespace ? `${namespace}%${queue}` : queue,
@@ -44,6 +49,7 @@ export async function sendIn(
       JSON.stringify(once ? { ...options, messageId } : options),
     ],
   );
+  const rows = Array.isArray(result) ? result : result.rows;
   return (rows[0] as { id: string | null }).id ?? "";
 }
 

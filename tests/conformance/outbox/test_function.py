@@ -3,6 +3,7 @@
 import json
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -10,6 +11,9 @@ import pytest
 import sqlalchemy
 from harness import ROOT, command
 from harness.command import WAYBILL
+from harness.waiting import until
+
+import waybill
 
 NOW_MS = int(time.time() * 1000)
 # A valid value for each field of a send over HTTP.
@@ -150,9 +154,52 @@ def test_an_upgrade_keeps_the_rows_and_a_later_version_stays(shop):
     shop.flush()
     assert {job["messageId"] for job in read()} == {"waiting", "rejected", new}
 
-    shop.sql("insert into waybill.outbox_version values (1000); drop function waybill.send")
+    shop.sql("create or replace view waybill.outbox_version as select 1000 as version")
+    shop.sql("drop function waybill.send")
     shop.install()
     assert shop.sql("select to_regproc('waybill.send')") == [None]
+
+
+def test_the_statement_repairs_a_bare_dump_and_a_dropped_table(shop):
+    shop.queue("restored")
+    bare = "--schema=waybill", "--schema-only", "--no-privileges", "--no-owner"
+    dump = shop.cluster.run("pg_dump", *bare, shop.url)
+    shop.sql("drop schema waybill cascade")
+    shop.cluster.run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", shop.url, text=dump)
+    assert shop.outbox("status") == {"version": 1, "queues": []}
+    shop.sql("drop table waybill.outbox")
+    shop.install()
+    is_open = "select has_function_privilege('public', 'waybill.send'::regproc, 'execute')"
+    assert shop.sql(is_open) == [False]
+    shop.send("restored")
+    assert shop.flush() == 1
+
+
+def test_two_first_installs_at_once_under_serializable(shop):
+    shop.sql("drop schema waybill cascade")
+    script = command.run(WAYBILL, "outbox", "sql")
+    first, second = shop.connect(), shop.connect()
+    second.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+    first.execute(script)
+    with ThreadPoolExecutor() as pool:
+        install = pool.submit(second.execute, script)
+        until("the second waits", lambda: shop.sql("select 1 from pg_locks where not granted"))
+        first.commit()
+        install.result()
+    second.commit()
+    assert shop.send("twice")
+
+
+def test_a_database_without_an_encoding_takes_only_text(shop):
+    admin = shop.cluster.primary.sql
+    admin("create database bytes owner app encoding 'SQL_ASCII' locale 'C' template template0")
+    connection = shop.connect(dbname="bytes", autocommit=True)
+    connection.execute(command.run(WAYBILL, "outbox", "sql").encode())
+    with pytest.raises(psycopg.errors.CharacterNotInRepertoire):
+        connection.execute(r"select waybill.send('q', 'f', json_build_object('a', E'caf\xe9'))")
+    function = waybill.Queue("q", client=shop.client).job(name="f")(lambda job: None)
+    run = function.options(transaction=connection, id="own", metadata={"land": "日本"}).send()
+    assert run.id == "own"
 
 
 def test_ids_do_not_repeat_when_numbers_do(shop):

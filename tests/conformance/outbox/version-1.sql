@@ -1,6 +1,6 @@
 -- The tables and rows that version 1 has stored. Every later version must upgrade them.
 CREATE SCHEMA waybill;
-CREATE TABLE waybill.outbox_version (version integer PRIMARY KEY);
+CREATE VIEW waybill.outbox_version AS SELECT 1 AS version;
 CREATE TABLE waybill.outbox (
     queue text COLLATE "C" NOT NULL,
     number bigint GENERATED ALWAYS AS IDENTITY,
@@ -21,7 +21,6 @@ CREATE FUNCTION waybill.send(
     queue text, function text, arguments json DEFAULT '{}', options json DEFAULT '{}'
 ) RETURNS text LANGUAGE sql AS 'SELECT NULL';
 REVOKE ALL ON FUNCTION waybill.send FROM PUBLIC;
-INSERT INTO waybill.outbox_version VALUES (1);
 INSERT INTO waybill.outbox (queue, fields, body)
 VALUES ('upgraded', '{"tag": "f", "messageId": "waiting", "tenant": "acme"}', '{"n": 1}');
 INSERT INTO waybill.outbox_rejected (queue, fields, body, created, error)

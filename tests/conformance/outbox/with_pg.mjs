@@ -41,7 +41,13 @@ assert.deepEqual([await cancel, (await doomed.status()).state], [true, "cancelle
 const hasty = new Queue("pg", { client: new Client({ timeoutMs: 200 }) }).job("note", () => {});
 await assert.rejects(hasty.get(undone.id).cancel(), JobNotFound);
 await assert.rejects((await send("keyed", { uniqueKey: "k" })).result(), /has no id/);
-await assert.rejects(send("outside", { transaction: pool }), /no pool/);
+// TypeORM and pg-promise return the bare rows.
+const query = async (...statement) => (await transaction.query(...statement)).rows;
+for (const other of [pool, { query, $pool: pool }, { query, getRepository() {} }]) {
+  await assert.rejects(send("outside", { transaction: other }), /no pool/);
+}
+const manager = { query, getRepository() {}, queryRunner: {} };
+assert.equal((await send("bare", { transaction: manager, id: "bare" })).id, "bare");
 await assert.rejects(send("never", { priority: 1, orderKey: "a" }), { code: "22023" });
 assert.throws(() => note.call({}, { transaction }), /leave out transaction/);
 transaction.release();

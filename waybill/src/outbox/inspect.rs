@@ -136,7 +136,7 @@ pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failu
     let mut visit = Visit::begin(args.database).await?;
     let schema = visit.connection.schema();
     let all = Selection::default();
-    let text = format!("SELECT max(version)::int8 FROM {schema}.outbox_version");
+    let text = format!("SELECT version::int8 FROM {schema}.outbox_version");
     let version = visit.number(&text, &all).await?;
     let text = format!(
         "SELECT queue, coalesce(waiting, 0), (extract(epoch FROM age) * 1000)::int8,

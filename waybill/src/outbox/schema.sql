@@ -6,17 +6,19 @@ DECLARE
 BEGIN
     -- Several replicas of an application may run their migrations at once.
     PERFORM pg_advisory_xact_lock(hashtext('waybill outbox sql'), 0);
-    -- IF NOT EXISTS would need the right to create schemas even if this one exists.
+    -- CREATE would need the right to create schemas even if this one exists. Under repeatable read,
+    -- the query misses a schema that another migration has made while this one waited.
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '@name@') THEN
-        CREATE SCHEMA @schema@;
+        CREATE SCHEMA IF NOT EXISTS @schema@;
     END IF;
-    CREATE TABLE IF NOT EXISTS @schema@.outbox_version (version integer PRIMARY KEY);
-    SELECT coalesce(max(version), 0) INTO installed FROM @schema@.outbox_version;
+    IF to_regclass('@schema@.outbox_version') IS NOT NULL THEN
+        SELECT version INTO installed FROM @schema@.outbox_version;
+    END IF;
     IF installed > @version@ THEN
         RETURN;
     END IF;
 
-    IF installed < 1 THEN
+    IF to_regclass('@schema@.outbox') IS NULL THEN
         CREATE TABLE @schema@.outbox (
             queue text COLLATE "C" NOT NULL,
             -- Orders the rows. It is neither a cursor nor the id of a job.
@@ -33,6 +35,8 @@ BEGIN
             autovacuum_vacuum_threshold = 10000,
             vacuum_truncate = false
         );
+    END IF;
+    IF to_regclass('@schema@.outbox_rejected') IS NULL THEN
         CREATE TABLE @schema@.outbox_rejected (
             queue text COLLATE "C" NOT NULL,
             number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -62,7 +66,9 @@ BEGIN
     CREATE OR REPLACE FUNCTION @schema@.outbox_problem(option text, value jsonb)
     RETURNS text LANGUAGE plpgsql IMMUTABLE AS $problem$
     DECLARE
-        control constant text := E'[\\x01-\\x1f\\x7f-\\x9f]';
+        -- In SQL_ASCII, the codes from 128 on are parts of other characters.
+        control constant text := CASE WHEN getdatabaseencoding() = 'SQL_ASCII'
+            THEN E'[\\x01-\\x1f\\x7f]' ELSE E'[\\x01-\\x1f\\x7f-\\x9f]' END;
         kind constant text := jsonb_typeof(value);
         content constant text := value #>> '{}';
         lowest numeric := 0;
@@ -177,6 +183,10 @@ BEGIN
         IF problem IS NOT NULL THEN
             RAISE invalid_parameter_value USING MESSAGE = 'cannot send the job: ' || problem;
         END IF;
+        -- Raises an error for bytes that are no text. The relay could not read any batch with them.
+        IF getdatabaseencoding() <> 'UTF8' THEN
+            PERFORM convert_to(arguments::text || fields::text, 'UTF8');
+        END IF;
         INSERT INTO @schema@.outbox (queue, fields, body) VALUES (
             queue, fields || jsonb_strip_nulls(jsonb_build_object('messageId', id, 'tag', function)),
             arguments::text);
@@ -184,11 +194,13 @@ BEGIN
         RETURN CASE WHEN NOT jsonb_exists(fields, 'uniqueKey') THEN id END;
     END $send$;
 
-    IF installed < 1 THEN
-        -- A caller sends with the permissions of the relay.
+    -- A caller sends with the permissions of the relay. A dump without privileges restores the
+    -- function with PostgreSQL's default, by which everybody may call it.
+    IF installed < 1 OR (SELECT proacl IS NULL FROM pg_proc WHERE oid = to_regproc('@schema@.send')) THEN
         REVOKE ALL ON FUNCTION @schema@.send FROM PUBLIC;
     END IF;
+    -- A row would be missing from a dump of the schema alone.
     IF installed < @version@ THEN
-        INSERT INTO @schema@.outbox_version VALUES (@version@);
+        CREATE OR REPLACE VIEW @schema@.outbox_version AS SELECT @version@ AS version;
     END IF;
 END $outbox$;

@@ -32,7 +32,9 @@ class Outbox(NamedTuple):
             row = row["id"]
         elif isinstance(row, tuple | list):
             row = row[0]
-        return str(getattr(row, "id", row) or "")
+        id = getattr(row, "id", row) or ""
+        # Psycopg decodes no text from a database in SQL_ASCII.
+        return id.decode() if isinstance(id, bytes) else str(id)
 
     def _statement(self, style: str) -> str:
         marks = (PLACEHOLDERS.get(style, "%s").format(number) for number in range(1, 5))
