@@ -121,7 +121,11 @@ def test_large_rows_pass(shop):
     large = "select waybill.send('large', 'f', json_build_object('a', repeat('\"', %s)))"
     for quotes in (2_097_140, 300_000, 300_000, 1):
         shop.sql(large, quotes)
-    assert shop.flush() == 4
+    # The database compresses these options to a hundredth.
+    shop.sql(MANY, "large", json.dumps({"properties": {"a": '"' * 15_000}}), 600)
+    assert shop.flush() == 604
+    with pytest.raises(Exception, match="options exceed 128 KiB"):
+        shop.send("large", properties={"a": "x" * 200_000})
 
 
 @pytest.mark.parametrize("is_pooled", [True, pytest.param(False, marks=pytest.mark.soak)])

@@ -73,8 +73,8 @@ pub(super) async fn claim(
         "SELECT number, fields::text, body, fields ->> 'tag', fields ->> 'messageGroup', total
         FROM (
           SELECT *, sum(size) OVER (ORDER BY number ROWS UNBOUNDED PRECEDING) AS total
-          FROM (SELECT *, octet_length(body) + pg_column_size(fields) AS size FROM {schema}.outbox
-            WHERE queue = $1 ORDER BY number LIMIT {BATCH_ROWS}) AS head
+          FROM (SELECT *, octet_length(body) + octet_length(fields::text) AS size
+            FROM {schema}.outbox WHERE queue = $1 ORDER BY number LIMIT {BATCH_ROWS}) AS head
         ) AS sized WHERE total - size < {BATCH_BYTES} ORDER BY number"
     );
     let mut batch = Batch { rows: Vec::new(), is_full: false };

@@ -66,9 +66,9 @@ BEGIN
     CREATE OR REPLACE FUNCTION @schema@.outbox_problem(option text, value jsonb)
     RETURNS text LANGUAGE plpgsql IMMUTABLE AS $problem$
     DECLARE
-        -- In SQL_ASCII, the codes from 128 on are parts of other characters.
-        control constant text := CASE WHEN getdatabaseencoding() = 'SQL_ASCII'
-            THEN E'[\\x01-\\x1f\\x7f]' ELSE E'[\\x01-\\x1f\\x7f-\\x9f]' END;
+        -- In other encodings, the codes from 128 on are letters, or parts of them.
+        control constant text := CASE WHEN getdatabaseencoding() = 'UTF8'
+            THEN E'[\\x01-\\x1f\\x7f-\\x9f]' ELSE E'[\\x01-\\x1f\\x7f]' END;
         kind constant text := jsonb_typeof(value);
         content constant text := value #>> '{}';
         lowest numeric := 0;
@@ -152,6 +152,8 @@ BEGIN
             problem := 'the arguments exceed 4 MiB; store the data elsewhere, and send a reference';
         ELSIF jsonb_typeof(given) <> 'object' THEN
             problem := 'the options must be a JSON object';
+        ELSIF octet_length(options::text) > 131072 THEN
+            problem := 'the options exceed 128 KiB; put large data into the arguments';
         ELSIF given <> '{}' THEN
             FOR option, value IN SELECT * FROM jsonb_each(jsonb_strip_nulls(given)) LOOP
                 problem := 'the option ' || to_json(option) || ' ' || @schema@.outbox_problem(option, value);
