@@ -28,7 +28,7 @@ use crate::{
     grpc::{self, GrpcServices, TransactionChecks},
     http,
     messaging::{Messaging, Metrics, ServiceParts},
-    readiness::Readiness,
+    readiness::{Readiness, check_worker},
     receipts::{DrainPolicy, Policy, Receipts},
     remoting::{self, RemotingPort},
     serve::{ClientIo, Limits, ServeMetrics, Tls, incoming},
@@ -242,7 +242,9 @@ impl App {
             }
             shown
         };
+        let sessions = self.sessions.clone();
         Admin::new(Arc::clone(&self.registry), move || readiness.check(), config)
+            .with_worker_check(Arc::new(move || check_worker(sessions.members())))
     }
 
     /// Serves until `stop`, then shuts down.

@@ -11,6 +11,7 @@ use std::{
 use tokio::time::sleep;
 
 use crate::backend::{MessageService, UserFollower};
+use crate::clients::Members;
 
 /// The interval between attempts to reach the first broker.
 const TRY_EVERY: Duration = Duration::from_secs(1);
@@ -52,4 +53,10 @@ impl Readiness {
         users.load().await;
         let _ = self.state.compare_exchange(STARTING, READY, Ordering::Relaxed, Ordering::Relaxed);
     }
+}
+
+/// Fails until a worker has connected, and never afterwards: a worker that has once started must
+/// not turn unready in an outage of the brokers.
+pub(crate) fn check_worker(members: &Members) -> Result<(), String> {
+    if members.has_had_member() { Ok(()) } else { Err("no worker has connected yet".to_owned()) }
 }

@@ -155,6 +155,22 @@ def test_the_hook_waits_until_a_starting_application_can_handle_its_signal(pod):
         assert hook.recv(100).startswith(b"HTTP/1.1 200")
 
 
+def test_a_pod_is_ready_once_its_worker_has_connected_and_stays_so_in_an_outage(pod):
+    def ask():
+        port = pod.sidecar.admin.rpartition(":")[2]
+        return command.attempt(WAYBILL, "--version", f"--probe={port}", "--worker")
+
+    pod.send("intro")
+    assert (ask().returncode, ask().stderr.strip()) == (1, "no worker has connected yet")
+    assert servers.fetch(pod.sidecar.admin, "/healthz")[0] == 200
+    worker = pod.start(*COMMANDS["python"], **PATHS)
+    until("the probe passes", lambda: ask().returncode == 0)
+    pod.broker.kill()
+    worker.kill()
+    worker.wait(LIMIT_S)
+    assert servers.fetch(pod.sidecar.admin, "/healthz?worker=connected")[0] == 200
+
+
 def test_a_worker_that_starts_in_a_deleted_pod_exits_without_a_signal(pod):
     pod.run_sidecar_hook()
     assert pod.start(*COMMANDS["python"], **PATHS).wait(LIMIT_S) == 0

@@ -1,6 +1,7 @@
 //! The admin port: liveness, readiness, metrics and configuration.
 //!
 //! - `/healthz`: 200 while the process responds at all.
+//! - [`WORKER_PATH`]: in a sidecar, 503 until a worker has connected.
 //! - `/readyz`: 200 when it can serve, else 503 with the reason.
 //! - `/metrics`: OpenMetrics text for Prometheus.
 //! - `/config`: the effective configuration as JSON. The program must omit secrets.
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use parking_lot::Mutex;
@@ -34,6 +35,9 @@ pub type ConfigView = Arc<dyn Fn() -> serde_json::Value + Send + Sync>;
 /// Returns the metrics as text, without process metrics and `# EOF`.
 type MetricsView = Arc<dyn Fn() -> Result<String, fmt::Error> + Send + Sync>;
 
+/// Passes once a worker has connected. An older sidecar ignores the query, and so always passes.
+pub const WORKER_PATH: &str = "/healthz?worker=connected";
+
 /// Time that requests in progress get at shutdown.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -42,6 +46,7 @@ const GRACE: Duration = Duration::from_secs(1);
 pub struct Admin {
     metrics: MetricsView,
     ready: Readiness,
+    worker: Option<Readiness>,
     config: ConfigView,
 }
 
@@ -59,7 +64,13 @@ impl Admin {
         config: impl Fn() -> serde_json::Value + Send + Sync + 'static,
     ) -> Self {
         let metrics = Arc::new(move || exposition::of(&registry.lock()));
-        Self { metrics, ready: Arc::new(ready), config: Arc::new(config) }
+        Self { metrics, ready: Arc::new(ready), worker: None, config: Arc::new(config) }
+    }
+
+    /// Sets the check behind [`WORKER_PATH`].
+    #[must_use]
+    pub fn with_worker_check(self, check: Readiness) -> Self {
+        Self { worker: Some(check), ..self }
     }
 
     /// Combines several parts of a process in one admin port.
@@ -80,6 +91,7 @@ impl Admin {
                     part.ready().map_err(|reason| format!("{name}: {reason}"))
                 })
             }),
+            worker: None,
             config: Arc::new(move || {
                 let views =
                     configured.iter().map(|(name, part)| ((*name).to_owned(), (part.config)()));
@@ -95,7 +107,7 @@ impl Admin {
         label: &'static str,
         current: impl Fn() -> Vec<(String, Arc<Mutex<Registry>>)> + Send + Sync + 'static,
     ) -> Self {
-        let fixed = self.metrics;
+        let fixed = self.metrics.clone();
         let metrics = Arc::new(move || {
             let registries = current();
             let mut texts = vec![("", fixed()?)];
@@ -104,7 +116,7 @@ impl Admin {
             }
             Ok(exposition::joined(label, &texts))
         });
-        Self { metrics, ready: self.ready, config: self.config }
+        Self { metrics, ..self }
     }
 
     fn metrics_text(&self) -> Result<String, fmt::Error> {
@@ -137,7 +149,7 @@ impl Admin {
 
     async fn serve_until(self, listener: TcpListener, stop: CancellationToken) {
         let router = Router::new()
-            .route("/healthz", get(|| async { "ok\n" }))
+            .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
             .route("/config", get(config))
@@ -149,6 +161,17 @@ impl Admin {
             _ended = server.into_future() => {}
             () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
         }
+    }
+}
+
+async fn healthz(State(admin): State<Admin>, uri: Uri) -> Response {
+    let asks_for_worker = uri.path_and_query().is_some_and(|path| path == WORKER_PATH);
+    match admin.worker {
+        Some(check) if asks_for_worker => match check() {
+            Ok(()) => "ok\n".into_response(),
+            Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
+        },
+        _ => "ok\n".into_response(),
     }
 }
 

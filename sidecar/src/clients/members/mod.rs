@@ -74,6 +74,11 @@ impl Members {
         self.with(id, |member| member.popped_in < Some(generation)) == Some(true)
     }
 
+    /// Returns whether any consumer has connected since the start.
+    pub(crate) fn has_had_member(&self) -> bool {
+        self.table.lock().has_had_member()
+    }
+
     /// Returns whether a remoting consumer is connected.
     pub(super) fn has_remoting_client(&self) -> bool {
         self.table.lock().has_remoting_client()

@@ -165,6 +165,7 @@ pub(super) struct MemberTable {
     sampled_ms: i64,
     list: Arc<MemberList>,
     is_list_outdated: bool,
+    has_had_member: bool,
     list_frozen_until_ms: Option<i64>,
 }
 
@@ -178,6 +179,10 @@ impl MemberTable {
         if let Some(member) = number.and_then(|number| self.member(number)) {
             member.subscribe(terms.subscribed);
         }
+    }
+
+    pub(super) fn has_had_member(&self) -> bool {
+        self.has_had_member
     }
 
     pub(super) fn has_remoting_client(&self) -> bool {
@@ -234,6 +239,7 @@ impl MemberTable {
             ..Member::default()
         };
         self.members.insert(self.counter, member);
+        self.has_had_member = true;
         self.active.push(self.counter);
         Some(self.counter)
     }
