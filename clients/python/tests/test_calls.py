@@ -313,6 +313,21 @@ def test_senders_under_gevent_leave_no_event_loop(site):
     site.python("-c", GREEN)
 
 
+def test_a_pod_of_a_queue_with_a_namespace_runs_only_that_queues_jobs(site, monkeypatch):
+    def connect(name="q", **settings):
+        return waybill.Queue(name, client=waybill.Client(site.endpoint, **settings))
+
+    real = echo_on(connect()).send("real")
+    trial = echo_on(connect(namespace="staging")).send("trial")
+    echo_on(connect("mails")).send("mail")
+    monkeypatch.setenv("WAYBILL_QUEUE", "staging%q")
+    own, other, named = connect(), connect("mails"), connect(namespace="")
+    for queue in (own, other, named):
+        echo_on(queue)
+    assert (own.drain(), trial.result(), real.status().state) == (1, "trial", "waiting")
+    assert (other.drain(), named.drain()) == (1, 1)
+
+
 def test_users_tls_and_namespaces(stack, tmp_path, monkeypatch):
     certificate, key, file = (tmp_path / name for name in ("tls.crt", "tls.key", "users.yaml"))
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"

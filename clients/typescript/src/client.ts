@@ -32,9 +32,10 @@ export class Client {
   /** @internal */
   readonly outbox: () => Outbox;
   readonly #connect: (testServer?: ClientOptions) => Connection;
+  readonly #address: ClientOptions;
   readonly #warn: (text: string) => void;
   readonly #warnings = new Set<string>();
-  #connection?: Connection;
+  #connection: Connection | undefined;
   #testServer?: ClientOptions;
 
   constructor(options: ClientOptions = {}) {
@@ -50,6 +51,7 @@ export class Client {
     ]);
     const { timeoutMs = 30_000, logger = console, outboxSchema, ...address } = options;
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
+    this.#address = address;
     this.#warn = (text) => logger.warn(`waybill: ${text}`);
     this.outbox = () => ({
       schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
@@ -64,6 +66,22 @@ export class Client {
         : targetOf(address, process.env);
       return new Connection(target, timeoutMs, this.#warn);
     };
+  }
+
+  /**
+   * @internal Takes the namespace of the pod's queue, if the code names that queue without one. A
+   * pod of `staging%videos` would otherwise run the jobs of `videos`.
+   */
+  followPod(queue: string): void {
+    const [namespace, name] = (process.env.WAYBILL_QUEUE ?? "").split("%");
+    if (
+      name !== queue ||
+      (this.#address.namespace ?? process.env.WAYBILL_NAMESPACE) !== undefined
+    ) {
+      return;
+    }
+    this.#address.namespace = namespace;
+    this.#connection = undefined;
   }
 
   /** @internal Logs a line about the application's code, which stays true until that changes. */

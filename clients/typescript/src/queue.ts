@@ -91,6 +91,7 @@ export class Queue {
     if (!("connection" in Object(client))) {
       throw new TypeError("client must be a Client; use new Client({ endpoint })");
     }
+    client.followPod(name);
     this.#client = client;
     this.#settings = settings;
   }

@@ -272,6 +272,22 @@ describe("sending", { concurrency: 4 }, () => {
     assert.equal(await run.result(), 1);
   });
 
+  it("takes the namespace of its pod's queue", async (t) => {
+    const scene = await Scene.open(t, server);
+    const connect = (namespace?: string) =>
+      scene.sameQueue({ client: new Client({ endpoint: scene.endpoint, namespace }) });
+    const trial = await echoOf(connect("staging")).send({ n: 1 });
+    await echoOf(connect()).send({ n: 2 });
+    process.env.WAYBILL_QUEUE = `staging%${scene.queue.name}`;
+    const [own, named] = [connect(), connect("")];
+    delete process.env.WAYBILL_QUEUE;
+    echoOf(own);
+    echoOf(named);
+    assert.equal(await own.drain(), 1);
+    assert.equal(await trial.result(), 1);
+    assert.equal(await named.drain(), 1);
+  });
+
   it("verifies TLS, and has only its user's permissions", async (t) => {
     const [tlsCertPath, tlsKeyPath] = [join(newFolder(), "tls.crt"), join(newFolder(), "tls.key")];
     await new Process("openssl", [

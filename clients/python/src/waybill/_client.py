@@ -49,6 +49,18 @@ class Client:
         self._pools: dict[asyncio.AbstractEventLoop | None, Pool] = {}
         clients.add(self)
 
+    def _follow_pod(self, queue: str) -> None:
+        """Takes the namespace of the pod's queue, if the code names that queue without one.
+
+        A pod of `staging%videos` would otherwise run the jobs of `videos`. The operator cannot set
+        `WAYBILL_NAMESPACE` instead, as that would redirect programs that name their namespaces.
+        """
+        namespace, name = pod_queue()
+        is_open = self._settings["NAMESPACE"] is None and "WAYBILL_NAMESPACE" not in os.environ
+        if namespace and name == queue and is_open:
+            self._settings["NAMESPACE"] = namespace
+            self._pools = {}
+
     def _channel(self, queue: QueueSpec, is_blocking: bool) -> Channel:
         loop = None if is_blocking else asyncio.get_running_loop()
         if not (pool := self._pools.get(loop)):
@@ -116,6 +128,12 @@ async def close_at_end(transport: Transport) -> AsyncGenerator[None, None]:
         yield
     finally:
         transport.close()
+
+
+def pod_queue() -> tuple[str, str]:
+    """Returns the namespace and the name in `WAYBILL_QUEUE`. Either may be empty."""
+    namespace, _, name = os.environ.get("WAYBILL_QUEUE", "").rpartition("%")
+    return namespace, name
 
 
 def redirect(endpoint: str | None) -> None:

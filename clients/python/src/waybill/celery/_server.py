@@ -9,7 +9,7 @@ from urllib.parse import quote
 from msgspec.json import encode
 
 from .._channel import BlockingChannel, Channel, QueueSpec
-from .._client import Client
+from .._client import Client, pod_queue
 from .._errors import Rejected, Unavailable
 from .._transport import block
 from .._wire import Fields, log
@@ -126,6 +126,7 @@ def shared_server(_process: int, **settings: Any) -> Server:
         )
     client = Client(**settings)
     client._ca_setting = 'broker_use_ssl["ca_certs"]'
+    client._follow_pod(pod_queue()[1])
     return Server(client)
 
 

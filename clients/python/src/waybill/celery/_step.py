@@ -2,7 +2,6 @@
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import functools
-import os
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -13,6 +12,7 @@ from celery.worker import state
 from kombu.utils.imports import symbol_by_name
 
 from .._attempt import Outcome
+from .._client import pod_queue
 from .._outcomes import Snooze, nack_for
 from .._wire import Fields, log
 from . import _loop
@@ -40,7 +40,7 @@ class Step(bootsteps.StartStopStep):
         self._next_turns: dict[str, float] = {}
         self.enabled = is_waybill(consumer.conninfo)
         if self.enabled:
-            if (name := os.environ.get("WAYBILL_QUEUE")) and not has_chosen_queues(self._app):
+            if (name := pod_queue()[1]) and not has_chosen_queues(self._app):
                 known = [it for it in task_queues(self._app) if name_of(it) == name]
                 self._app.amqp.queues.select(known or [name])
             self._adapt_tasks()

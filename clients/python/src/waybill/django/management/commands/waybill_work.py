@@ -9,7 +9,7 @@ from django.conf import settings
 from django.core.management import BaseCommand, CommandError, CommandParser
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
-from waybill import Error, Queue, _command, _work
+from waybill import Error, Queue, _client, _command, _work
 from waybill.django import Backend, _tasks
 from waybill.django._runner import Runner
 
@@ -31,7 +31,7 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         try:
-            names = options["queues"] or os.environ.get("WAYBILL_QUEUE", "").split()
+            names = options["queues"] or _client.pod_queue()[1].split()
             queues = declare(options["backend"], names)
             if options["until_empty"]:
                 # A task may enqueue one for an earlier queue.
