@@ -50,6 +50,18 @@ spec:
         - jsonPath: .metadata.creationTimestamp
           name: Age
           type: date
+        - jsonPath: .status.desiredReplicas
+          name: Desired Pods
+          priority: 1
+          type: integer
+        - jsonPath: .status.readyReplicas
+          name: Ready Pods
+          priority: 1
+          type: integer
+        - jsonPath: ".status.conditions[?(@.type=='WorkersAvailable')].reason"
+          name: Availability
+          priority: 1
+          type: string
       name: v1alpha1
       schema:
         openAPIV3Schema:
@@ -372,6 +384,9 @@ spec:
                       enum:
                         - Deployment
                       type: string
+                    moveOnPreemption:
+                      description: "Whether the jobs of a pod that the scheduler preempts move to other pods at once. In a\nrollout, they still finish."
+                      type: boolean
                     moveOnTaints:
                       description: >-
                         Keys of taints that announce the end of a node. The jobs on such a node move to
@@ -383,7 +398,7 @@ spec:
                       maxItems: 16
                       type: array
                     name:
-                      description: "The name of the Deployment. In a JobQueue, it defaults to the resource name."
+                      description: "The name of the Deployment. In a JobQueue, it defaults to the resource name. Several queues\nmay name one Deployment. Without replicas, a job queue's labelled pods need none."
                       maxLength: 253
                       minLength: 1
                       pattern: "^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"
@@ -425,6 +440,16 @@ spec:
                           maximum: 10000.0
                           minimum: 0.0
                           type: integer
+                        scaleUpDelay:
+                          description: |-
+                            How long jobs must need a further pod before it is added. The first pod does not wait.
+                            Defaults to 0s.
+                          maxLength: 32
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                       required:
                         - max
                       type: object
@@ -467,7 +492,7 @@ spec:
               properties:
                 conditions:
                   default: []
-                  description: "Ready, Progressing and Degraded."
+                  description: "Ready, Progressing and Degraded; with a Deployment of workers, also WorkersAvailable."
                   items:
                     description: One aspect of a resource's state.
                     properties:
@@ -511,6 +536,11 @@ spec:
                   x-kubernetes-list-map-keys:
                     - type
                   x-kubernetes-list-type: map
+                desiredReplicas:
+                  description: The replicas of the workers' Deployment.
+                  format: int32
+                  nullable: true
+                  type: integer
                 failed:
                   default: 0
                   description: Failed jobs that have been neither redriven nor dismissed.
@@ -525,6 +555,11 @@ spec:
                   default: false
                   description: Whether the queue was paused on any broker when the operator last compared them.
                   type: boolean
+                readyReplicas:
+                  description: Its ready pods whose worker is connected.
+                  format: int32
+                  nullable: true
+                  type: integer
                 running:
                   default: 0
                   description: Jobs that workers have.

@@ -229,11 +229,12 @@ impl Metrics {
 fn state_of(object: &impl HasConditions) -> (&'static str, String) {
     let holding =
         object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
+    let holding = holding.filter(|condition| condition.kind != ConditionType::WorkersAvailable);
     let holds = holding.max_by_key(|condition| condition.kind);
     match holds {
         Some(condition) => {
             let state = match condition.kind {
-                ConditionType::Ready => "ready",
+                ConditionType::Ready | ConditionType::WorkersAvailable => "ready",
                 ConditionType::Progressing => "progressing",
                 ConditionType::Degraded | ConditionType::Stalled | ConditionType::Unrecognized => {
                     "degraded"

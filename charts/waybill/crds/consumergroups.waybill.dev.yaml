@@ -457,6 +457,9 @@ spec:
                       enum:
                         - Deployment
                       type: string
+                    moveOnPreemption:
+                      description: "Whether the jobs of a pod that the scheduler preempts move to other pods at once. In a\nrollout, they still finish."
+                      type: boolean
                     moveOnTaints:
                       description: >-
                         Keys of taints that announce the end of a node. The jobs on such a node move to
@@ -468,7 +471,7 @@ spec:
                       maxItems: 16
                       type: array
                     name:
-                      description: "The name of the Deployment. In a JobQueue, it defaults to the resource name."
+                      description: "The name of the Deployment. In a JobQueue, it defaults to the resource name. Several queues\nmay name one Deployment. Without replicas, a job queue's labelled pods need none."
                       maxLength: 253
                       minLength: 1
                       pattern: "^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"
@@ -510,6 +513,16 @@ spec:
                           maximum: 10000.0
                           minimum: 0.0
                           type: integer
+                        scaleUpDelay:
+                          description: |-
+                            How long jobs must need a further pod before it is added. The first pod does not wait.
+                            Defaults to 0s.
+                          maxLength: 32
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                       required:
                         - max
                       type: object
@@ -683,6 +696,42 @@ spec:
                 pausedBySpec:
                   description: "Whether the pause comes from spec.paused, and so ends when that field is false."
                   type: boolean
+                pool:
+                  description: The state of the Deployment in spec.workload.
+                  nullable: true
+                  properties:
+                    deployment:
+                      description: "The Deployment, as namespace/name."
+                      type: string
+                    desiredReplicas:
+                      description: Its replicas.
+                      format: int32
+                      type: integer
+                    message:
+                      description: Human-readable explanation.
+                      type: string
+                    readyReplicas:
+                      description: Its ready pods whose worker is connected.
+                      format: int32
+                      type: integer
+                    reason:
+                      description: "Why workers are available, or why not."
+                      type: string
+                    triedTemplate:
+                      description: A hash of the last pod template that needs no trial.
+                      type: string
+                    waitsForWorkers:
+                      description: Whether new pods are ready only once their worker has connected.
+                      type: boolean
+                  required:
+                    - deployment
+                    - desiredReplicas
+                    - message
+                    - readyReplicas
+                    - reason
+                    - triedTemplate
+                    - waitsForWorkers
+                  type: object
                 waitReason:
                   description: "The reason for which most of those jobs wait, such as `slots` or `no_consumer`."
                   nullable: true

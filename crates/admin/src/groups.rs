@@ -1,6 +1,6 @@
 //! Consumer groups: look up, list, create, delete, count.
 
-use waybill_protocol::blocked::{Backlog, Explanation};
+use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
 use waybill_protocol::group_settings::{self, Attributes};
 use waybill_protocol::internal::pools::{PROGRESS, WorkloadReport};
 use waybill_protocol::remoting::admin::CountAnswer;
@@ -84,4 +84,9 @@ pub fn workers(name: &str, explains: bool) -> Request<Option<(GroupDetail, Optio
 pub fn counts(group: Option<&str>, topic: Option<&str>) -> Request<CountAnswer> {
     let fields = [("consumerGroup", group.and_then(field)), ("topic", topic.and_then(field))];
     Request::json(with_fields(own::COUNT_MESSAGES, &fields))
+}
+
+/// Names the groups that may have lag, without counts. An older broker names all groups.
+pub fn unfinished() -> Request<CountAnswer> {
+    Request::json(with_fields(own::COUNT_MESSAGES, &[(ONLY_UNFINISHED, field("true"))]))
 }

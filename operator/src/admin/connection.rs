@@ -20,6 +20,9 @@ use super::AdminError;
 /// Broker chooses its image and must not be able to exhaust the operator's memory.
 const RESPONSE_BYTES_MAX: usize = 6 << 20;
 
+/// Above the requests of all rounds of the workloads, which share one connection.
+const IN_FLIGHT_MAX: usize = 4_096;
+
 /// Timeouts for a broker.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -56,7 +59,7 @@ impl BrokerConnector {
         let tls = self.tls.as_ref().map_err(|reason| AdminError::Unreachable(reason.clone()))?;
         let options = RemoteOptions {
             connect_timeout: self.limits.connect,
-            max_in_flight: 1,
+            max_in_flight: IN_FLIGHT_MAX,
             max_frame: RESPONSE_BYTES_MAX,
         };
         let reason = match client::Connection::open(address, tls.as_ref(), &options).await {
@@ -93,6 +96,14 @@ impl Connection {
         if let Some(credentials) = &self.credentials {
             credentials.sign(&mut request);
         }
+        self.call_signed(request).await
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.inner.is_open()
+    }
+
+    pub(super) async fn call_signed(&self, request: Command) -> Result<Command, AdminError> {
         let reason = match timeout(self.response_timeout, self.inner.call(request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(CloseReason::Io(error))) => error.kind().to_string(),

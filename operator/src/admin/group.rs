@@ -8,6 +8,11 @@ use waybill_protocol::remoting::{GroupRetryPolicy, SubscriptionGroupConfig};
 
 use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, job_queue};
 
+/// The attribute of a job queue's group whose pause comes from a spec. The brokers keep it, because
+/// a resource that is restored or created again has no status. Older brokers reject an unknown
+/// attribute with Waybill's prefix.
+const PAUSED_BY_SPEC: &str = "operator.paused";
+
 /// The desired settings of a group. Settings not listed here are left unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupSettings {
@@ -17,7 +22,7 @@ pub struct GroupSettings {
     pub orderly: bool,
     /// Whether the group is part of a job queue.
     pub is_job_queue: bool,
-    /// Whether the group is paused; `None` leaves that as it is.
+    /// Whether the group is paused; `None` leaves a pause by a command as it is.
     pub paused: Option<bool>,
     /// Whether an existing pause is the resource's own, so that its end surprises nobody.
     pub was_paused_by_spec: bool,
@@ -50,12 +55,17 @@ impl GroupSettings {
         };
         let mut wanted = self.overlay(existing.clone().unwrap_or_default());
         let was_paused = !wanted.consume_enable;
-        let is_paused = self.paused.unwrap_or(was_paused || joins_pause);
+        let had_own_pause = wanted.attributes.remove(PAUSED_BY_SPEC).is_some();
+        let is_paused = self.paused.unwrap_or((was_paused && !had_own_pause) || joins_pause);
         wanted.consume_enable = !is_paused;
+        if self.is_job_queue && self.paused == Some(true) {
+            wanted.attributes.insert(PAUSED_BY_SPEC.to_owned(), "true".to_owned());
+        }
+        let was_paused_by_spec = had_own_pause || self.was_paused_by_spec;
         let change = match &existing {
             None => Change::Created,
             Some(existing) if *existing == wanted => Change::Unchanged,
-            Some(_) if was_paused && !is_paused && !self.was_paused_by_spec => Change::Resumed,
+            Some(_) if was_paused && !is_paused && !was_paused_by_spec => Change::Resumed,
             Some(_) => Change::Changed,
         };
         if change != Change::Unchanged {

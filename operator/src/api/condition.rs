@@ -16,6 +16,8 @@ pub enum ConditionType {
     Degraded,
     /// A failure has lasted so long that tools should stop waiting for the resource.
     Stalled,
+    /// A job queue has a worker that takes jobs, or needs none.
+    WorkersAvailable,
     /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
@@ -92,6 +94,16 @@ pub enum Reason {
     NotAdmitted,
     /// A field of the spec cannot take effect.
     SettingIneffective,
+    /// At least one worker is connected.
+    WorkersConnected,
+    /// The workers' Deployment has no replicas.
+    ScaledToZero,
+    /// No worker has connected yet.
+    WorkersStarting,
+    /// No worker is connected, and a pod finds no node.
+    WorkersUnschedulable,
+    /// No worker is connected, and waiting is unlikely to help.
+    WorkersFailing,
     /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
@@ -99,7 +111,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons that the operator reports.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 32] = [
         Self::Applied,
         Self::BrokerNotFound,
         Self::BrokerUnreachable,
@@ -127,6 +139,11 @@ impl Reason {
         Self::UndrainedVolumes,
         Self::NotAdmitted,
         Self::SettingIneffective,
+        Self::WorkersConnected,
+        Self::ScaledToZero,
+        Self::WorkersStarting,
+        Self::WorkersUnschedulable,
+        Self::WorkersFailing,
     ];
 
     /// Returns whether this reason makes `condition` true.
@@ -134,7 +151,10 @@ impl Reason {
     pub fn holds(self, condition: ConditionType) -> bool {
         let active = match self {
             Self::Applied | Self::PodsReady => ConditionType::Ready,
+            Self::WorkersConnected | Self::ScaledToZero => ConditionType::WorkersAvailable,
             Self::BrokerUnreachable
+            | Self::WorkersStarting
+            | Self::WorkersUnschedulable
             | Self::RollingOut
             | Self::PodsNotReady
             | Self::ConfigurationPending
@@ -158,6 +178,7 @@ impl Reason {
             | Self::UndrainedVolumes
             | Self::NotAdmitted
             | Self::SettingIneffective
+            | Self::WorkersFailing
             | Self::ObjectStoreUnavailable
             | Self::Unrecognized => ConditionType::Degraded,
         };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::group_settings as settings;
 use waybill_protocol::internal::unfinished::MAX_JOBS;
 
-use super::{AppliedStatus, BrokerRef, Condition, HasConditions, Workload};
+use super::{AppliedStatus, BrokerRef, Condition, HasConditions, PoolStatus, Workload};
 
 /// A consumer group on every broker of the referenced Broker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -343,6 +343,9 @@ pub struct GroupStatus {
     /// The reason why the busy pods of spec.workload cannot be marked, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload_problem: Option<String>,
+    /// The state of the Deployment in spec.workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolStatus>,
     /// The part of the lag that is not running. It is refreshed with the counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<i64>,
@@ -445,6 +448,29 @@ impl ConsumerGroup {
             _ => None,
         };
         self.spec.workload.as_ref().and_then(|workload| workload.concurrency).or(slots)
+    }
+
+    /// Returns whether all its workers are meant to be pods of its workload. A group that asks only
+    /// for deletion costs may well have consumers elsewhere.
+    #[must_use]
+    pub fn is_pool(&self) -> bool {
+        let workload = self.spec.workload.as_ref();
+        workload.is_some_and(|workload| self.spec.job_queue || workload.replicas.is_some())
+    }
+
+    /// Returns the Deployment of its workload, as `namespace/name`.
+    #[must_use]
+    pub fn deployment(&self) -> Option<String> {
+        let workload = self.spec.workload.as_ref()?;
+        let namespace = workload.namespace.as_ref().or(self.metadata.namespace.as_ref())?;
+        Some(format!("{namespace}/{}", workload.name))
+    }
+
+    /// Returns `status.pool`, unless it describes a Deployment that the spec no longer names.
+    #[must_use]
+    pub fn pool(&self) -> Option<&PoolStatus> {
+        let pool = self.status.as_ref()?.pool.as_ref()?;
+        if self.deployment()? == pool.deployment { Some(pool) } else { None }
     }
 
     /// Returns the group's own job timeout, under either of its names.

@@ -35,7 +35,10 @@ use super::{
     printcolumn(name = "Paused", type_ = "boolean", json_path = ".status.paused", priority = 1),
     printcolumn(name = "Waits For", type_ = "string", json_path = ".status.waitReason", priority = 1),
     printcolumn(name = "Warning", type_ = "string", json_path = ".status.warnings[0].reason", priority = 1),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(name = "Desired Pods", type_ = "integer", json_path = ".status.desiredReplicas", priority = 1),
+    printcolumn(name = "Ready Pods", type_ = "integer", json_path = ".status.readyReplicas", priority = 1),
+    printcolumn(name = "Availability", type_ = "string", json_path = ".status.conditions[?(@.type=='WorkersAvailable')].reason", priority = 1)
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.queueName) == has(oldSelf.queueName) && (!has(self.queueName) || self.queueName == oldSelf.queueName)")
@@ -141,6 +144,12 @@ pub struct JobQueueStatus {
     pub failed: i64,
     /// Connected workers.
     pub workers: i64,
+    /// The replicas of the workers' Deployment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub desired_replicas: Option<i32>,
+    /// Its ready pods whose worker is connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready_replicas: Option<i32>,
     /// Whether the queue was paused on any broker when the operator last compared them.
     pub paused: bool,
     /// The reason for which most jobs wait, such as `slots` or `no_consumer`.
@@ -149,7 +158,7 @@ pub struct JobQueueStatus {
     /// Settings that may kill or delay jobs, the most harmful first. They affect no condition.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<GroupWarning>,
-    /// Ready, Progressing and Degraded.
+    /// Ready, Progressing and Degraded; with a Deployment of workers, also WorkersAvailable.
     #[schemars(schema_with = "super::schema::conditions")]
     pub conditions: Vec<Condition>,
 }

@@ -53,7 +53,7 @@ pub use user::{
     ProxyRef, ReadOnly, SecretRef, User, UserAction, UserDecision, UserPermission, UserSpec,
     UserStatus,
 };
-pub use workload::{Handler, QUEUE_LABEL, Replicas, UserRef, Workload, WorkloadKind};
+pub use workload::{Handler, PoolStatus, QUEUE_LABEL, Replicas, UserRef, Workload, WorkloadKind};
 
 /// The API group of all kinds.
 pub const GROUP: &str = "waybill.dev";

@@ -4,7 +4,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Duration;
+use super::{Duration, Reason};
 
 /// The pod label with the resource name of a JobQueue or ConsumerGroup.
 pub const QUEUE_LABEL: &str = "waybill.dev/queue";
@@ -17,7 +17,8 @@ pub struct Workload {
     /// Only a Deployment chooses the pods that it removes by their cost.
     #[serde(default)]
     pub kind: WorkloadKind,
-    /// The name of the Deployment. In a JobQueue, it defaults to the resource name.
+    /// The name of the Deployment. In a JobQueue, it defaults to the resource name. Several queues
+    /// may name one Deployment. Without replicas, a job queue's labelled pods need none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253), regex(pattern = r"^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"))]
     pub name: String,
@@ -49,6 +50,10 @@ pub struct Workload {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(min = 1, max = 317)))]
     pub move_on_taints: Vec<String>,
+    /// Whether the jobs of a pod that the scheduler preempts move to other pods at once. In a
+    /// rollout, they still finish.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub move_on_preemption: bool,
 }
 
 /// The kind of a workload.
@@ -74,6 +79,10 @@ pub struct Replicas {
     /// How long a pod stays without a job. Defaults to 1m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Duration>,
+    /// How long jobs must need a further pod before it is added. The first pod does not wait.
+    /// Defaults to 0s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scale_up_delay: Option<Duration>,
 }
 
 impl Replicas {
@@ -82,6 +91,27 @@ impl Replicas {
     pub fn idle(&self) -> std::time::Duration {
         self.idle_timeout.map_or(IDLE_TIMEOUT, Duration::get)
     }
+}
+
+/// The state of the Deployment of a job queue, or of a group with replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PoolStatus {
+    /// The Deployment, as namespace/name.
+    pub deployment: String,
+    /// Its replicas.
+    pub desired_replicas: i32,
+    /// Its ready pods whose worker is connected.
+    pub ready_replicas: i32,
+    /// Why workers are available, or why not.
+    #[schemars(with = "String")]
+    pub reason: Reason,
+    /// Human-readable explanation.
+    pub message: String,
+    /// A hash of the last pod template that needs no trial.
+    pub tried_template: String,
+    /// Whether new pods are ready only once their worker has connected.
+    pub waits_for_workers: bool,
 }
 
 /// The route of a web application that takes jobs.

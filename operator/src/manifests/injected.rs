@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use serde_json::{Value, json};
+use waybill_ops::admin::WORKER_PATH;
 
 use super::proxy::{image, pull_policy};
 use super::proxy_configuration::configuration;
@@ -79,12 +80,24 @@ impl Sidecar {
         }
     }
 
+    /// Keeps the pod unready until a worker has connected. An older image passes at once.
+    pub(crate) fn wait_for_worker(&mut self, ports: Ports) {
+        // As patient as the liveness probe, so that a busy node makes no working pod unready.
+        let mut probe = pods::probe(WORKER_PATH, 2, 30);
+        probe["httpGet"]["port"] = json!(ports.admin);
+        self.container["readinessProbe"] = probe;
+    }
+
     /// Probes from inside the pod, since a mesh with strict mutual TLS rejects the kubelet.
     pub(crate) fn probe_by_command(&mut self, ports: Ports) {
-        for kind in ["startupProbe", "livenessProbe"] {
-            if let Some(probe) = self.container[kind].as_object_mut() {
+        for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
+            if let Some(probe) = self.container.get_mut(kind).and_then(Value::as_object_mut) {
+                let mut action = probe_command("/waybill-sidecar", ports.admin);
+                if let ("readinessProbe", Some(words)) = (kind, action["command"].as_array_mut()) {
+                    words.push(json!("--worker"));
+                }
                 probe.remove("httpGet");
-                probe.insert("exec".to_owned(), probe_command("/waybill-sidecar", ports.admin));
+                probe.insert("exec".to_owned(), action);
             }
         }
     }

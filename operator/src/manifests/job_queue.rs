@@ -8,8 +8,9 @@ use waybill_protocol::internal::job_queue::{Definition, FIELDS, Kind, Settings, 
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::{deduplication, group_settings, topic};
 
+use super::queue_pods::{WORKERS_LABEL, workers_label};
 use super::{Object, labels, metadata, object};
-use crate::api::{ConsumerGroup, Duration, JobQueue, JobQueueSpec, Topic};
+use crate::api::{ConsumerGroup, Duration, JobQueue, JobQueueSpec, Topic, Workload};
 
 /// The value of the component label.
 pub(crate) const COMPONENT: &str = "job-queue";
@@ -32,7 +33,20 @@ pub(crate) fn parts(queue: &JobQueue) -> Result<[Object; 2], String> {
         json!({ "spec": part })
     });
     let metadata = metadata(&resource, &labels(COMPONENT, &resource), queue);
-    Ok([object::<ConsumerGroup>(&metadata, group), object::<Topic>(&metadata, topic)])
+    let mut of_group = metadata.clone();
+    if let Some(workload) = workload(queue) {
+        let namespace = workload.namespace.or(queue.namespace()).unwrap_or_default();
+        of_group["labels"][WORKERS_LABEL] = json!(workers_label(&namespace, &workload.name));
+    }
+    Ok([object::<ConsumerGroup>(&of_group, group), object::<Topic>(&metadata, topic)])
+}
+
+fn workload(queue: &JobQueue) -> Option<Workload> {
+    let mut workload = queue.spec.workers.clone()?;
+    if workload.name.is_empty() {
+        workload.name = queue.name_any();
+    }
+    Some(workload)
 }
 
 /// A field of the spec has the name of its setting, without the unit of a duration.
@@ -56,10 +70,6 @@ fn group_spec(group: &SubscriptionGroupConfig, queue: &JobQueue) -> Value {
         group.group_retry_policy.exponential_retry_policy.as_ref().map(
             |it| json!({ "initialMs": it.initial, "maxMs": it.max, "multiplier": it.multiplier }),
         );
-    let mut workload = queue.spec.workers.clone();
-    if let Some(unnamed) = workload.as_mut().filter(|it| it.name.is_empty()) {
-        unnamed.name = queue.name_any();
-    }
     let mut spec = Value::Object(group_settings::to_spec(&group.attributes));
     spec["groupName"] = json!(group.group_name);
     spec["orderly"] = json!(group.consume_message_orderly);
@@ -68,7 +78,7 @@ fn group_spec(group: &SubscriptionGroupConfig, queue: &JobQueue) -> Value {
     spec["limits"]["maxUnfinished"] = json!(queue.spec.max_unfinished);
     spec["limits"]["maxUnfinishedBytes"] = json!(queue.spec.max_unfinished_bytes);
     spec["paused"] = json!(queue.spec.paused);
-    spec["workload"] = json!(workload);
+    spec["workload"] = json!(workload(queue));
     spec
 }
 

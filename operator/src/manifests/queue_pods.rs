@@ -1,5 +1,7 @@
 //! The settings that a pod with the label of a job queue takes from the group; pure.
 
+use std::collections::BTreeSet;
+
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -9,6 +11,12 @@ use crate::hash;
 
 /// The pod annotation with the [`settings_hash`] at the pod's creation.
 pub(crate) const SETTINGS_HASH: &str = "waybill.dev/queue-settings";
+/// The pod annotation with the [`timeouts_hash`] from which the pod has its grace period.
+pub(crate) const TIMEOUTS_HASH: &str = "waybill.dev/other-timeouts";
+/// The label that the groups of all JobQueues with one Deployment share.
+pub(crate) const WORKERS_LABEL: &str = "waybill.dev/workers";
+/// The length to which Kubernetes shortens the name of a ReplicaSet.
+const NAME_MAX: usize = 253;
 /// The time after the last job, for its report and the shutdown of application and sidecar.
 const SHUTDOWN_SECONDS: i64 = 60;
 
@@ -62,4 +70,22 @@ pub(crate) fn settings_hash(group: &ConsumerGroup) -> String {
     let user = group.spec.workload.as_ref().and_then(|it| Some(&it.user_ref.as_ref()?.name));
     let settings = [source_settings(group), handler_settings(group)];
     hash::of(&json!([settings, concurrency(group), group.job_timeout_ms(), user]).to_string())
+}
+
+/// Returns the value of [`WORKERS_LABEL`]. The Deployment's name could be too long for a label.
+pub(crate) fn workers_label(namespace: &str, deployment: &str) -> String {
+    hash::of(&format!("{namespace}/{deployment}"))
+}
+
+/// Returns a hash of the job timeouts of the other JobQueues that name a pod's Deployment.
+pub(crate) fn timeouts_hash<'a>(others: impl IntoIterator<Item = &'a ConsumerGroup>) -> String {
+    let timeouts: BTreeSet<_> = others.into_iter().map(ConsumerGroup::job_timeout_ms).collect();
+    hash::of(&json!(timeouts).to_string())
+}
+
+/// A ReplicaSet has the name of its Deployment and a hash, so it need not be read.
+pub(crate) fn belongs_to(replica_set: &str, deployment: &str) -> bool {
+    replica_set.rsplit_once('-').is_some_and(|(stem, _)| {
+        stem == deployment || (replica_set.len() == NAME_MAX && deployment.starts_with(stem))
+    })
 }

@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::objects::{self, ApplyError};
 use super::ownership::{Ownership, ownership};
-use super::pause::is_paused;
+use super::pause::{self, is_paused};
 use super::status::{self, Outcome};
 use super::{ApiError, Context, after_api_error, finalizer, handler, while_doing};
 use crate::api::{
@@ -45,6 +45,7 @@ pub async fn reconcile_job_queue(
         return Ok(Action::await_change());
     }
     if is_paused(queue, context).await? {
+        pass_on_pause(queue, context).await?;
         return Ok(Action::await_change());
     }
     if deletes {
@@ -53,6 +54,9 @@ pub async fn reconcile_job_queue(
     let (mut outcome, live) = converge(queue, context).await?;
     if outcome.reason == Reason::Applied {
         outcome = super::schedules::apply(queue, context).await?.unwrap_or(outcome);
+    }
+    if pause::may_be_passed_on(queue, &live) {
+        pass_on_pause(queue, context).await?;
     }
     if !deletes && !live.is_empty() {
         finalizer::set(&api, queue, false).await?;
@@ -68,6 +72,11 @@ pub async fn reconcile_job_queue(
 pub fn on_job_queue_error(queue: Arc<JobQueue>, error: &ApiError, context: Arc<Context>) -> Action {
     warn!(kind = "JobQueue", resource = key(&*queue), %error, "reconciliation failed, retrying");
     after_api_error(error, context.intervals)
+}
+
+async fn pass_on_pause(queue: &JobQueue, context: &Context) -> Result<(), ApiError> {
+    pause::pass_on::<ConsumerGroup>(queue, context).await?;
+    pause::pass_on::<Topic>(queue, context).await
 }
 
 /// Sets the deletion policy of a part to Retain, even if the rest of the spec is invalid.
@@ -139,12 +148,16 @@ async fn update_status(
     group: Option<&Value>,
 ) -> Result<(), ApiError> {
     let (mut now, mut secondary) = (queue.status.clone().unwrap_or_default(), None);
+    let mut workers = None;
     if let Some(group) = group.and_then(|it| GroupStatus::deserialize(&it["status"]).ok()) {
         let mut conditions = group.applied.conditions.iter();
         secondary = conditions
             .find(|it| it.reason == Reason::SettingIneffective)
             .map(|it| Outcome { reason: it.reason, message: own_wording(&it.message) });
+        let pool = group.pool;
         now = JobQueueStatus {
+            desired_replicas: pool.as_ref().map(|pool| pool.desired_replicas),
+            ready_replicas: pool.as_ref().map(|pool| pool.ready_replicas),
             waiting: group.waiting.unwrap_or(0),
             running: group.counts.in_flight,
             failed: group.counts.dead_letters,
@@ -154,6 +167,10 @@ async fn update_status(
             warnings: group.warnings,
             ..now
         };
+        workers = pool.map(|pool| Outcome { reason: pool.reason, message: pool.message });
+        // Pods that start or wait for a node are usual, and need nobody's help.
+        let failure = workers.clone().filter(|workers| workers.reason == Reason::WorkersFailing);
+        secondary = failure.or(secondary);
         for warning in &mut now.warnings {
             warning.message = own_fields(&warning.message);
         }
@@ -161,8 +178,11 @@ async fn update_status(
     let (old, generation) = (queue.conditions(), queue.metadata.generation.unwrap_or(0));
     let secondary = secondary.as_ref();
     now.observed_generation = generation;
-    now.conditions =
-        status::conditions_with(old, outcome, secondary, generation, context.clock.now_ms());
+    let now_ms = context.clock.now_ms();
+    now.conditions = status::conditions_with(old, outcome, secondary, generation, now_ms);
+    now.conditions.extend(workers.map(|workers| {
+        status::condition(ConditionType::WorkersAvailable, old, &workers, generation, now_ms)
+    }));
     if queue.status.as_ref() != Some(&now) && status::write(queue, context, &now).await? {
         status::announce(queue, context, status::ready(old), outcome).await;
         status::announce_secondary(queue, context, old, secondary).await;

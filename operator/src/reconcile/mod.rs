@@ -181,6 +181,8 @@ pub struct KindContext<K: kube::Resource<DynamicType = ()> + 'static> {
     pub known: Store<K>,
     pub(crate) brokers: RecentBrokers,
     schema: outdated_crds::SchemaState,
+    /// For `status.pool`, which is newer than the other fields and must not hold them up.
+    pool_schema: outdated_crds::SchemaState,
 }
 
 impl<K: kube::Resource<DynamicType = ()> + 'static> KindContext<K> {
@@ -192,6 +194,7 @@ impl<K: kube::Resource<DynamicType = ()> + 'static> KindContext<K> {
             known,
             brokers: RecentBrokers::default(),
             schema: outdated_crds::SchemaState::default(),
+            pool_schema: outdated_crds::SchemaState::default(),
         }
     }
 }

@@ -44,32 +44,38 @@ pub(super) fn conditions_with(
     generation: i64,
     now_ms: i64,
 ) -> Vec<Condition> {
-    let now = time(now_ms);
-    let condition = |kind: ConditionType| {
+    let of_kind = |kind: ConditionType| {
         let secondary = secondary
             .filter(|secondary| secondary.reason.holds(kind) && !outcome.reason.holds(kind));
-        let reported = secondary.unwrap_or(outcome);
-        let status = if reported.reason.holds(kind) {
-            ConditionStatus::True
-        } else {
-            ConditionStatus::False
-        };
-        let since = before.iter().find(|old| old.kind == kind && old.status == status);
-        Condition {
-            kind,
-            status,
-            reason: reported.reason,
-            message: reported.message.clone(),
-            last_transition_time: since
-                .map_or_else(|| now.clone(), |old| old.last_transition_time.clone()),
-            observed_generation: generation,
-        }
+        condition(kind, before, secondary.unwrap_or(outcome), generation, now_ms)
     };
     [ConditionType::Ready, ConditionType::Progressing, ConditionType::Degraded]
-        .map(condition)
+        .map(of_kind)
         .into_iter()
         .chain(stalled(before, outcome, generation, now_ms))
         .collect()
+}
+
+/// Returns one condition. It keeps its time from `before` while its status stays.
+pub(super) fn condition(
+    kind: ConditionType,
+    before: &[Condition],
+    outcome: &Outcome,
+    generation: i64,
+    now_ms: i64,
+) -> Condition {
+    let status =
+        if outcome.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
+    let since = before.iter().find(|old| old.kind == kind && old.status == status);
+    Condition {
+        kind,
+        status,
+        reason: outcome.reason,
+        message: outcome.message.clone(),
+        last_transition_time: since
+            .map_or_else(|| time(now_ms), |old| old.last_transition_time.clone()),
+        observed_generation: generation,
+    }
 }
 
 /// Returns the condition on which Flux gives up. It exists only during a failure, and is false at

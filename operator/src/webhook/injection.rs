@@ -38,7 +38,9 @@ pub(super) async fn injected(
     let mut pod = original.clone();
     let Some((proxy, group)) = follow_labels(&pod, &lookup, scope).await? else { return Ok(pod) };
     if let Some(group) = &group {
-        queue::expand(&mut pod, group, &proxy)?;
+        let is_replica = queue::is_replica(&pod, namespace, group);
+        let others = if is_replica { lookup.other_queues(group).await? } else { Vec::new() };
+        queue::expand(&mut pod, group, &others, &proxy)?;
     }
     let ports = choose_ports(&pod, &proxy)?;
     let (ranges, imports) = tokio::join!(
@@ -46,6 +48,12 @@ pub(super) async fn injected(
         Imports::read(&pod, namespace, &context.client),
     );
     let mut sidecar = sidecar(&proxy, namespace, &pod, ports, &ranges, context)?;
+    if queue::waits_for_worker(&pod, namespace, group.as_ref())? {
+        sidecar.wait_for_worker(ports);
+    }
+    if pod_containers(&pod).any(is_mesh_proxy) {
+        sidecar.probe_by_command(ports);
+    }
     let keys = keys(&pod, &proxy, group.as_ref(), &imports, &lookup).await?;
     let job_queue = group.as_ref().filter(|it| it.spec.job_queue).map(|it| it.name_on_brokers());
     sidecar.worker = worker(&pod, job_queue, &keys, &sidecar, ports, &context.images)?;
@@ -167,9 +175,6 @@ fn sidecar(
         if may_exit && pod["metadata"]["labels"][QUEUE_LABEL].is_string() {
             sidecar.announce_deletion();
         }
-    }
-    if pod_containers(pod).any(is_mesh_proxy) {
-        sidecar.probe_by_command(ports);
     }
     Ok(sidecar)
 }

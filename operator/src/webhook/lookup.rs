@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
 use crate::manifests::INJECT;
+use crate::manifests::queue_pods::WORKERS_LABEL;
 use crate::manifests::worker::SECRET;
 use crate::names::is_object_name;
 use crate::reconcile::worker_keys;
@@ -35,6 +36,21 @@ impl Lookup<'_> {
                 self.home
             )
         })
+    }
+
+    /// Returns the groups of the other JobQueues that name the same Deployment.
+    pub(super) async fn other_queues(
+        &self,
+        group: &ConsumerGroup,
+    ) -> Result<Vec<ConsumerGroup>, String> {
+        let Some(workers) = group.labels().get(WORKERS_LABEL) else { return Ok(Vec::new()) };
+        let api: Api<DeserializeGuard<ConsumerGroup>> =
+            Api::namespaced(self.client.clone(), self.home);
+        let selector = ListParams::default().labels(&format!("{WORKERS_LABEL}={workers}"));
+        let listed = api.list(&selector).await;
+        let listed = listed.map_err(|error| format!("the job queues cannot be read: {error}"))?;
+        let groups = listed.into_iter().filter_map(|other| other.0.ok());
+        Ok(groups.filter(|other| other.metadata.name != group.metadata.name).collect())
     }
 
     pub(super) async fn proxy(&self, name: &str) -> Result<Proxy, String> {

@@ -6,13 +6,57 @@ use serde_json::{Value, json};
 use super::json::{entry, items_mut, set_default};
 use crate::api::{ConsumerGroup, Proxy};
 use crate::manifests::INJECT;
-use crate::manifests::injectable::CONCURRENCY;
-use crate::manifests::queue_pods::{self, SETTINGS_HASH};
+use crate::manifests::injectable::{CONCURRENCY, items};
+use crate::manifests::queue_pods::{self, SETTINGS_HASH, TIMEOUTS_HASH};
 use crate::manifests::worker::{GRACE_SECONDS, GROUP, PREFIX, asks_for_worker};
 use crate::reconcile::{BrokerResource, job_timeout_ms};
 
+/// The pod annotation that decides whether the pod is ready only once its worker has connected.
+const WAIT_FOR_WORKER: &str = "waybill.dev/wait-for-worker";
+
+/// Returns whether the pod belongs to the Deployment that the group names.
+pub(super) fn is_replica(pod: &Value, namespace: &str, group: &ConsumerGroup) -> bool {
+    let Some(workload) = &group.spec.workload else { return false };
+    let home = workload.namespace.as_ref().or(group.metadata.namespace.as_ref());
+    let owners = items(&pod["metadata"]["ownerReferences"]);
+    let mut sets = owners.filter(|owner| owner["kind"] == "ReplicaSet");
+    home.is_some_and(|home| home == namespace)
+        && sets.any(|set| {
+            queue_pods::belongs_to(set["name"].as_str().unwrap_or_default(), &workload.name)
+        })
+}
+
+/// Returns whether the pod is to be unready until a worker has connected to its sidecar.
+///
+/// A labelled pod may only send, or work through a shared Proxy, and would then never be ready. So
+/// by default, the operator must have seen that the pods of its Deployment do connect. An injected
+/// worker has a probe of its own.
+pub(super) fn waits_for_worker(
+    pod: &Value,
+    namespace: &str,
+    group: Option<&ConsumerGroup>,
+) -> Result<bool, String> {
+    match pod["metadata"]["annotations"][WAIT_FOR_WORKER].as_str() {
+        Some("true") => Ok(true),
+        Some("false") => Ok(false),
+        Some(text) => Err(format!("{WAIT_FOR_WORKER} is {text:.20}: use true or false")),
+        None => Ok(group.is_some_and(|group| {
+            group.pool().is_some_and(|pool| pool.waits_for_workers)
+                && is_replica(pod, namespace, group)
+                && !asks_for_worker(pod)
+        })),
+    }
+}
+
 /// Completes the labels, the annotations and the grace period. The pod's own values stay.
-pub(super) fn expand(pod: &mut Value, group: &ConsumerGroup, proxy: &Proxy) -> Result<(), String> {
+///
+/// `others` are the further job queues that name the pod's Deployment.
+pub(super) fn expand(
+    pod: &mut Value,
+    group: &ConsumerGroup,
+    others: &[ConsumerGroup],
+    proxy: &Proxy,
+) -> Result<(), String> {
     if proxy.spec.broker_ref.as_ref().is_some_and(|broker| *broker != group.spec.broker_ref) {
         let name = proxy.name_any();
         return Err(format!("the Proxy {name} uses another Broker: correct the label {INJECT}"));
@@ -38,9 +82,15 @@ pub(super) fn expand(pod: &mut Value, group: &ConsumerGroup, proxy: &Proxy) -> R
     for (name, value) in annotations {
         set_default(pod, &["metadata", "annotations", &name], json!(value));
     }
-    if let Some(timeout_ms) = job_timeout_ms(proxy, &group.spec) {
+    let queues = others.iter().chain([group]);
+    if let Some(timeout_ms) = queues.filter_map(|queue| job_timeout_ms(proxy, &queue.spec)).max() {
         let grace = entry(pod, &["spec", "terminationGracePeriodSeconds"]);
-        *grace = json!(queue_pods::grace_seconds(grace.as_i64(), timeout_ms));
+        let own = grace.as_i64();
+        *grace = json!(queue_pods::grace_seconds(own, timeout_ms));
+        if !own.is_some_and(queue_pods::is_own_grace) {
+            let hash = json!(queue_pods::timeouts_hash(others));
+            set_default(pod, &["metadata", "annotations", TIMEOUTS_HASH], hash);
+        }
     }
     Ok(())
 }

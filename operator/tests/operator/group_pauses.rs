@@ -66,3 +66,16 @@ async fn a_pause_that_left_the_spec_ends_on_a_broker_that_was_away() {
     set_paused(&broker, true).await;
     assert!(apply(&rig, json!({})).await);
 }
+
+#[tokio::test]
+async fn a_resource_that_is_created_again_ends_the_pause_of_its_spec_but_not_of_a_command() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    apply(&rig, json!({ "paused": true })).await;
+    rig.api.delete(GROUPS, NAME);
+    assert!(!apply(&rig, json!({})).await && !is_paused(&broker));
+    set_paused(&broker, true).await;
+    rig.api.delete(GROUPS, NAME);
+    assert!(apply(&rig, json!({})).await && is_paused(&broker));
+    assert!(rig.api.events().iter().all(|(reason, _)| reason != "DriftCorrected"));
+}

@@ -159,17 +159,22 @@ pub(crate) async fn refuse_all(code: i32, remark: &'static str) -> String {
 pub(crate) async fn answer_all(answer: impl Fn(&Command) -> Command + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
+    let answer = Arc::new(Mutex::new(answer));
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let mut read = bytes::BytesMut::new();
-            while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
-                while let Ok(Some(asked)) = remoting::decode(&mut read, remoting::DEFAULT_MAX_FRAME)
-                {
-                    let mut frame = bytes::BytesMut::new();
-                    remoting::encode(&answer(&asked).reply_to(&asked), &mut frame);
-                    let _closed = stream.write_all(&frame).await;
+            let answer = answer.clone();
+            tokio::spawn(async move {
+                let mut read = bytes::BytesMut::new();
+                while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
+                    while let Ok(Some(asked)) =
+                        remoting::decode(&mut read, remoting::DEFAULT_MAX_FRAME)
+                    {
+                        let mut frame = bytes::BytesMut::new();
+                        remoting::encode(&answer.lock()(&asked).reply_to(&asked), &mut frame);
+                        let _closed = stream.write_all(&frame).await;
+                    }
                 }
-            }
+            });
         }
     });
     address
@@ -339,12 +344,13 @@ impl Rig {
             serde_json::from_value(status["conditions"].clone()).expect("conditions");
         let holds = |condition: &&Condition| {
             condition.status == waybill_operator::api::ConditionStatus::True
-                && condition.kind != ConditionType::Stalled
+                && ![ConditionType::Stalled, ConditionType::WorkersAvailable]
+                    .contains(&condition.kind)
         };
         let holding: Vec<_> = conditions.iter().filter(holds).collect();
         let (1 | 2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
         assert!(
-            holding.len() == 1 || ["proxies", "brokers", GROUPS].contains(&plural),
+            holding.len() == 1 || ["proxies", "brokers", "jobqueues", GROUPS].contains(&plural),
             "expected one true condition: {status:#?}"
         );
         (one.kind, one.reason, one.message.clone())

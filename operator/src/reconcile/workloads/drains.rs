@@ -6,12 +6,11 @@ use waybill_admin::groups;
 use waybill_protocol::internal::pools::WorkloadReport;
 use waybill_protocol::remoting::WorkerDrain;
 
-use super::brokers::ask_all;
+use super::brokers::Brokers;
 use super::plan::{Policy, Worker};
 use super::residents::Residents;
 use crate::admin::AdminError;
 use crate::reconcile::Context;
-use crate::reconcile::broker_resource::BrokerTargets;
 
 /// Returns the workers that must get no new job, by name; pure.
 pub(super) fn draining(
@@ -54,11 +53,11 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    pub(super) async fn send(&mut self, group: &str, targets: &BrokerTargets, context: &Context) {
+    pub(super) async fn send(&mut self, group: &str, brokers: &Brokers, context: &Context) {
         let mut report = self.report.clone();
         group.clone_into(&mut report.drains.group);
         let request = groups::report_workload(&report).if_supported();
-        for (address, answer) in ask_all(targets, &request, context).await {
+        for (address, answer) in brokers.ask_all(&request, context).await {
             match answer {
                 Ok(Some(Some(progress))) => self.progress = self.progress.wrapping_add(progress),
                 Ok(Some(None)) => self.old_broker = Some(address.to_owned()),

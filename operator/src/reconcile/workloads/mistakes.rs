@@ -86,6 +86,9 @@ impl Setup<'_> {
         let advice = || self.history.slots_advice.as_deref().map(auto_slots);
         // The workers of a job queue state their concurrency.
         let is_stated = self.resource.spec.job_queue || self.resource.concurrency().is_some();
+        if !self.workload.has_deployment {
+            return self.leaving_node().into_iter().chain(self.missing_sidecar()).collect();
+        }
         let all = [
             self.differing_worker(),
             self.failing_scaler(),

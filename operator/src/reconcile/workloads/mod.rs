@@ -2,11 +2,14 @@
 //!
 //! Each round asks the brokers who holds leases, marks those pods, and names the pods that must go
 //! to the brokers. The API server is written to only for a pod, a number of replicas or a warning
-//! that has changed.
+//! that has changed. A workload without pods and jobs rests: one question to each broker, and one
+//! watch of the Deployments, wake all of those.
 
 mod activation;
+mod availability;
 mod brokers;
 mod claims;
+mod deployments;
 mod drains;
 mod exits;
 mod heartbeats;
@@ -15,11 +18,13 @@ mod mistakes;
 mod nodes;
 mod plan;
 mod pods;
+mod releases;
 mod residents;
 mod rollouts;
 mod scaler_keys;
 mod scalers;
 mod scaling;
+mod survey;
 mod symptoms;
 mod template_mistakes;
 mod tracker;
@@ -38,12 +43,15 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use self::brokers::KnownBrokers;
 use self::claims::Claim;
+use self::deployments::{DeploymentWatch, Versions};
 use self::nodes::{NodeWatch, Nodes};
 use self::scalers::Scalers;
+use self::survey::{Survey, broker_key};
 use self::tracker::Tracker;
 use super::{Context, KindContext};
-use crate::api::{ConsumerGroup, Workload, patching};
+use crate::api::{ConsumerGroup, PoolStatus, Workload, patching};
 use crate::names::key;
 
 /// The time from the start of one round to the next.
@@ -52,6 +60,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const WRITES_MAX: usize = 20;
 /// Maximum workloads whose pods are listed in one round.
 const LISTS_MAX: usize = 10;
+/// Maximum workloads at rest that are read again in one round, in case a change was missed.
+const RECHECKS_MAX: usize = 1;
 /// Maximum workloads in progress in one round.
 const CONCURRENCY: usize = 16;
 /// Maximum rounds in progress. They overlap, so that a slow workload delays no other.
@@ -91,6 +101,11 @@ pub struct Workloads {
     claims: BTreeMap<WorkloadKey, Claim>,
     /// The autoscalers by namespace.
     scalers: BTreeMap<String, Arc<Scalers>>,
+    /// The brokers by the namespace and name of their Broker.
+    brokers: BTreeMap<(String, String), Arc<KnownBrokers>>,
+    deployments: DeploymentWatch,
+    /// The changes of Deployments that a locked tracker has yet to learn.
+    unseen: Versions,
     /// Runs only while a workload needs the nodes.
     node_watch: Option<NodeWatch>,
 }
@@ -111,9 +126,15 @@ impl Workloads {
             .retain(|_, tracker| tracker.try_lock().ok().is_none_or(|it| it.is_needed(now_ms)));
         let mut named: BTreeMap<WorkloadKey, Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
         let mut needs_nodes = false;
+        let mut surveys = BTreeMap::new();
         for group in kind.known.state() {
+            let survey = surveys.entry(broker_key(&group)).or_insert_with_key(|broker| {
+                Survey::new(self.brokers.entry(broker.clone()).or_default().clone())
+            });
+            survey.groups.push(group.clone());
             let Some(workload) = &group.spec.workload else {
                 report(&group, None, &kind.context).await;
+                report_pool(&group, None, kind).await;
                 continue;
             };
             let home = group.namespace().unwrap_or_default();
@@ -124,6 +145,7 @@ impl Workloads {
             named.entry(key).or_default().push(group);
         }
         self.claims.retain(|key, _| self.trackers.contains_key(key));
+        self.brokers.retain(|broker, _| surveys.contains_key(broker));
         self.refresh_scalers(&kind.context).await;
         needs_nodes |= named.iter().any(|(key, groups)| {
             self.scalers
@@ -139,15 +161,26 @@ impl Workloads {
             kind,
             nodes: self.node_watch.as_ref().map(NodeWatch::nodes).unwrap_or_default(),
             scalers: self.scalers.clone(),
+            surveys,
+            rechecks: RECHECKS_MAX.into(),
             lists: LISTS_MAX.into(),
             writes: WRITES_MAX.into(),
         };
+        let mut changes = std::mem::take(&mut self.unseen);
+        let namespaces = namespaces(&self.trackers, &kind.context);
+        changes.extend(self.deployments.follow(&namespaces, &kind.context));
         let mut trackers = Vec::new();
         for (key, tracker) in &self.trackers {
+            let change = changes.get_key_value(&(key.namespace.clone(), key.name.clone()));
             if let Ok(mut tracker) = tracker.clone().try_lock_owned() {
-                tracker.groups = named.remove(key).unwrap_or_default();
+                tracker.set_groups(named.remove(key).unwrap_or_default());
+                if let Some((_, version)) = change {
+                    tracker.note_deployment(version);
+                }
                 self.claims.insert(key.clone(), tracker.claim());
                 trackers.push((key.clone(), tracker));
+            } else if let Some((deployment, version)) = change {
+                self.unseen.insert(deployment.clone(), version.clone());
             }
         }
         // The budget goes first to the workloads that have waited longest.
@@ -172,8 +205,7 @@ impl Workloads {
 
     /// Reads the autoscalers of the namespace that has waited longest, if it is due.
     async fn refresh_scalers(&mut self, context: &Context) {
-        let mut namespaces: BTreeSet<_> = self.trackers.keys().map(|key| &key.namespace).collect();
-        namespaces.retain(|namespace| context.scope.has(namespace));
+        let namespaces = namespaces(&self.trackers, context);
         self.scalers.retain(|namespace, _| namespaces.contains(namespace));
         let read_ms = |namespace: &&String| self.scalers.get(*namespace).map(|it| it.read_ms);
         let Some(namespace) = namespaces.into_iter().min_by_key(read_ms) else { return };
@@ -191,9 +223,33 @@ struct Round<'a> {
     kind: &'a KindContext<ConsumerGroup>,
     nodes: Nodes,
     scalers: BTreeMap<String, Arc<Scalers>>,
+    /// By [`broker_key`].
+    surveys: BTreeMap<(String, String), Survey>,
+    /// The workloads at rest that the round may still read again.
+    rechecks: AtomicUsize,
     /// The budget: the lists and the writes of pods that the round may still send.
     lists: AtomicUsize,
     writes: AtomicUsize,
+}
+
+impl Round<'_> {
+    fn now_ms(&self) -> i64 {
+        self.kind.context.clock.now_ms()
+    }
+
+    /// Returns `None` only for a group that is gone.
+    fn survey(&self, group: &ConsumerGroup) -> Option<&Survey> {
+        self.surveys.get(&broker_key(group))
+    }
+}
+
+/// Returns the namespaces of the workloads, as far as the operator manages them.
+fn namespaces<'a, T>(
+    workloads: &'a BTreeMap<WorkloadKey, T>,
+    context: &Context,
+) -> BTreeSet<&'a String> {
+    let all = workloads.keys().map(|key| &key.namespace);
+    all.filter(|namespace| context.scope.has(namespace)).collect()
 }
 
 fn depends_on_nodes(workload: &Workload) -> bool {
@@ -214,5 +270,33 @@ async fn report(group: &ConsumerGroup, problem: Option<&str>, context: &Context)
     let patch = Patch::Merge(json!({ "status": { "workloadProblem": problem } }));
     if let Err(error) = api.patch_status(&group.name_any(), &patching(), &patch).await {
         debug!(resource = key(group), %error, "cannot report on the workload, retrying");
+    }
+}
+
+/// Writes `status.pool` if it has changed. Returns false if that must be repeated.
+async fn report_pool(
+    group: &ConsumerGroup,
+    pool: Option<&PoolStatus>,
+    kind: &KindContext<ConsumerGroup>,
+) -> bool {
+    let context = &kind.context;
+    let is_current = group.status.as_ref().is_none_or(|status| status.pool.as_ref() == pool);
+    if is_current || kind.pool_schema.is_outdated(context) {
+        return true;
+    }
+    let api: Api<ConsumerGroup> =
+        Api::namespaced(context.client.clone(), &group.namespace().unwrap_or_default());
+    let patch = Patch::Merge(json!({ "status": { "pool": pool } }));
+    match api.patch_status(&group.name_any(), &patching(), &patch).await {
+        Ok(written) => {
+            if written.status.is_some_and(|status| status.pool.as_ref() != pool) {
+                kind.pool_schema.report_outdated(group, context).await;
+            }
+            true
+        }
+        Err(error) => {
+            debug!(resource = key(group), %error, "cannot report on the pool, retrying");
+            false
+        }
     }
 }

@@ -23,9 +23,9 @@ const TAINTS: [(&str, Option<i64>); 4] = [
 ];
 /// The taints of a node that has stopped reporting, or cannot run its pods.
 const FAILURES: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
-/// The time that a job has to move after a taint that its group names. Workers stop a job 15 s
-/// before the end that they are told.
-const MOVE_MS: i64 = 17_000;
+/// The time that a job has to move after a taint that its group names, or a preemption. Workers
+/// stop a job 15 s before the end that they are told.
+pub(super) const MOVE_MS: i64 = 17_000;
 /// Page size of the list that starts the watch.
 const PAGE: u32 = 50;
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use waybill_protocol::blocked::Backlog;
-use waybill_protocol::remoting::inspect::GroupDetail;
+use waybill_protocol::remoting::inspect::{GroupClient, GroupDetail};
 use waybill_schedule::WaitingJobs;
 
 use super::marks::{Edits, Marks, Rank};
-use super::nodes::LeavingNodes;
+use super::nodes::{LeavingNodes, MOVE_MS};
 use super::symptoms::Symptoms;
 
 /// The time that a job must have run for its worker to turn busy. Shorter jobs end within any
@@ -20,14 +20,18 @@ const LONG_JOB_MS: i64 = 1_000;
 pub(super) struct Holder {
     pub(super) id: String,
     /// The address of its pod, if known.
-    address: Option<IpAddr>,
+    pub(super) address: Option<IpAddr>,
+}
+
+/// Published clients begin their id with the host's name or address, which also holds where a mesh
+/// hides the peer or pods share the node's address.
+pub(super) fn host_of(client: &str) -> &str {
+    client.split('@').next().unwrap_or_default()
 }
 
 impl Holder {
-    /// Published clients begin their id with the host's name or address, which also holds where a
-    /// mesh hides the peer or pods share the node's address.
     pub(super) fn host(&self) -> &str {
-        self.id.split('@').next().unwrap_or_default()
+        host_of(&self.id)
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
@@ -42,6 +46,8 @@ pub(super) struct Load {
     /// 0 if they are unlimited.
     pub(super) slots: u64,
     pub(super) is_connected: bool,
+    /// Whether it is connected to a sidecar in its own pod.
+    pub(super) uses_own_sidecar: bool,
 }
 
 /// The holders that the brokers of a workload's groups report at one moment.
@@ -64,28 +70,36 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Adds one broker's view of one group.
-    pub(super) fn add(&mut self, detail: GroupDetail) {
+    pub(super) fn add(&mut self, detail: &GroupDetail) {
         if detail.truncated {
             self.gap = Some("the group has more lease holders than a broker lists".to_owned());
         }
-        for (id, client) in detail.clients {
-            // A client on loopback shares the pod of its sidecar.
-            let own = client.address.map(|address| address.ip().to_canonical());
-            let address = own.filter(|own| !own.is_loopback()).or(client.sidecar).or(own);
-            let holder = Holder { id, address: address.map(|address| address.to_canonical()) };
-            let load = self.clients.entry(holder.clone()).or_default();
-            load.jobs = load.jobs.saturating_add(client.leases);
+        for (id, client) in &detail.clients {
+            let load = self.add_jobs(id, client, detail.now);
             load.slots = load.slots.max(client.slots.unwrap_or(0) as u64);
             load.is_connected |= client.member;
-            if client.leases == 0 {
-                continue;
-            }
-            let began = client.oldest_lease;
-            if began.is_some_and(|began| detail.now.saturating_sub(began) >= LONG_JOB_MS) {
+            let is_local = client.address.is_some_and(|own| own.ip().to_canonical().is_loopback());
+            load.uses_own_sidecar |= client.member && is_local && client.sidecar.is_some();
+        }
+    }
+
+    /// Adds the jobs that a client has on a broker whose time is `now_ms`.
+    pub(super) fn add_jobs(&mut self, id: &str, client: &GroupClient, now_ms: i64) -> &mut Load {
+        // A client on loopback shares the pod of its sidecar.
+        let own = client.address.map(|address| address.ip().to_canonical());
+        let address = own.filter(|own| !own.is_loopback()).or(client.sidecar).or(own);
+        let address = address.map(|address| address.to_canonical());
+        let holder = Holder { id: id.to_owned(), address };
+        if client.leases > 0 {
+            if client.oldest_lease.is_some_and(|began| now_ms.saturating_sub(began) >= LONG_JOB_MS)
+            {
                 self.long.insert(holder.clone());
             }
-            self.holders.insert(holder);
+            self.holders.insert(holder.clone());
         }
+        let load = self.clients.entry(holder).or_default();
+        load.jobs = load.jobs.saturating_add(client.leases);
+        load
     }
 
     /// Adds the waiting jobs of one group, from each broker that has the group.
@@ -132,6 +146,8 @@ pub(super) struct Worker {
     /// Whether it uses the network of its node.
     pub(super) shares_address: bool,
     pub(super) resource_version: Option<String>,
+    /// Whether a rollout is to replace it.
+    pub(super) is_outdated: bool,
     pub(super) node: String,
     pub(super) stage: Stage,
     /// The time at which its kubelet began to start it.
@@ -140,6 +156,10 @@ pub(super) struct Worker {
     pub(super) has_sidecar: bool,
     /// The hash of the settings that it took from its job queue.
     pub(super) settings_hash: Option<String>,
+    /// The hash of the other queues' job timeouts, if its grace period follows them.
+    pub(super) timeouts_hash: Option<String>,
+    /// The time of its deletion, if the scheduler has preempted it.
+    pub(super) preempted_ms: Option<i64>,
     pub(super) symptoms: Symptoms,
     /// Whether it asks for deliveries until its end.
     pub(super) keeps_receiving: bool,
@@ -150,6 +170,13 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) fn is_terminating(&self) -> bool {
         self.ends_ms.is_some()
+    }
+
+    /// Shortens the grace period of a preempted pod to the time that its jobs need to move.
+    pub(super) fn hasten_preemption(&mut self) {
+        if let Some((ends_ms, preempted_ms)) = self.ends_ms.zip(self.preempted_ms) {
+            self.ends_ms = Some(ends_ms.min(preempted_ms.saturating_add(MOVE_MS)));
+        }
     }
 
     /// Returns the time at which it is killed, if that is known.
@@ -244,8 +271,6 @@ pub(super) fn plan<'a>(
 
 #[cfg(test)]
 mod tests {
-    use waybill_protocol::remoting::inspect::GroupClient;
-
     use super::*;
 
     /// Samples one client with a job of this age.
@@ -258,7 +283,8 @@ mod tests {
             ..GroupClient::default()
         };
         let mut sample = Sample::default();
-        sample.add(GroupDetail { clients: [(id.to_owned(), client)].into(), ..Default::default() });
+        sample
+            .add(&GroupDetail { clients: [(id.to_owned(), client)].into(), ..Default::default() });
         sample
     }
 
@@ -302,7 +328,7 @@ mod tests {
         let mut sample = Sample::default();
         for id in ["a@1+videos@session", "a@1+mails@session", "a@2@session"] {
             let clients = [(id.to_owned(), client())].into();
-            sample.add(GroupDetail { clients, ..Default::default() });
+            sample.add(&GroupDetail { clients, ..Default::default() });
         }
         let workers = [worker("a", &[])];
         let load = super::super::residents::Residents::of(&workers, &sample).load(&workers[0]);

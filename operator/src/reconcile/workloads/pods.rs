@@ -1,5 +1,6 @@
 //! Reads, watches and annotates the pods of a Deployment, and scales it. Errors are shown to users.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,8 +10,8 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, Pod, PodCondition, PodIP, PodTemplateSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{DeleteParams, ListParams, Patch, WatchEvent, WatchParams};
-use kube::core::{ApiResource, DynamicObject, Object, Selector};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, WatchEvent, WatchParams};
+use kube::core::{ApiResource, DynamicObject, Expression, Object, Selector};
 use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,18 +19,19 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::marks::{Edits, Marks};
 use super::plan::{Stage, Worker};
-use super::symptoms::Symptoms;
+use super::symptoms::{Symptoms, deleted_ms};
 use super::{WorkloadKey, exits};
 use crate::api::{QUEUE_LABEL, patching};
+use crate::hash;
 use crate::manifests::injectable::{CONCURRENCY, DELIVER_WHILE_TERMINATING};
-use crate::manifests::queue_pods::SETTINGS_HASH;
+use crate::manifests::queue_pods::{SETTINGS_HASH, TIMEOUTS_HASH, belongs_to};
 use crate::manifests::worker::GRACE_SECONDS;
 use crate::manifests::{INJECT, INJECT_NAMESPACE, SIDECAR};
 
 /// The annotation with which a Deployment admits the ConsumerGroups of another namespace.
 pub(super) const GROUP_NAMESPACE: &str = "waybill.dev/group-namespace";
-/// The length to which Kubernetes shortens the name of a ReplicaSet.
-const NAME_MAX: usize = 253;
+/// Kubernetes' default for `progressDeadlineSeconds`.
+const PROGRESS_DEADLINE_S: i32 = 600;
 /// Maximum pods of a workload.
 const PODS_MAX: u32 = 2_000;
 /// The least time from one failed watch to the next, and the longest time of a silent one.
@@ -70,6 +72,8 @@ struct BareStatus {
 
 /// A Deployment and its pods at one moment.
 pub(super) struct ObservedWorkload {
+    /// False for the labelled pods of something else, such as a StatefulSet or a Job.
+    pub(super) has_deployment: bool,
     pub(super) template: Template,
     pub(super) workers: Vec<Worker>,
     pub(super) scale: Scale,
@@ -79,6 +83,7 @@ pub(super) struct ObservedWorkload {
 }
 
 /// The size of a Deployment.
+#[derive(Default)]
 pub(super) struct Scale {
     pub(super) replicas: usize,
     /// Whether it may have pods in several ReplicaSets.
@@ -87,12 +92,17 @@ pub(super) struct Scale {
     pub(super) names_home: bool,
     /// The reason why the API server rejects its pods.
     pub(super) rejection: Option<String>,
-    version: Option<String>,
+    /// The time that its pods may take to start.
+    pub(super) progress_deadline_ms: i64,
+    /// During a rollout, its report, which names the new ReplicaSet in quotes.
+    progress: Option<String>,
+    pub(super) version: Option<String>,
 }
 
 /// The settings of a Deployment's new pods.
 pub(super) struct Template {
     pub(super) pod: Value,
+    pub(super) hash: String,
     pub(super) grace_s: i64,
     pub(super) has_sidecar: bool,
     pub(super) names_shared_proxy: bool,
@@ -104,6 +114,11 @@ impl ObservedWorkload {
     /// Returns the pods that scaling or a rollout can remove.
     pub(super) fn own_pods(&self) -> impl Iterator<Item = &Worker> {
         self.workers.iter().filter(|worker| worker.is_replica)
+    }
+
+    /// Returns those of them that are not being deleted.
+    pub(super) fn staying_pods(&self) -> impl Iterator<Item = &Worker> {
+        self.own_pods().filter(|worker| !worker.is_terminating())
     }
 
     /// Returns when a pod has been deleted since this moment, a deleted one changes, a container
@@ -150,25 +165,84 @@ fn api(client: &Client, namespace: &str) -> Api<Object<BareSpec, BareStatus>> {
 }
 
 /// Reads a workload and lists its pods.
-pub(super) async fn list(client: &Client, key: &WorkloadKey) -> Result<ObservedWorkload, String> {
-    let (spec, scale) = deployment(client, key).await?;
+///
+/// `queues` names the job queues of a workload that need not be a Deployment, and is empty for any
+/// other.
+pub(super) async fn list(
+    client: &Client,
+    key: &WorkloadKey,
+    queues: &BTreeSet<String>,
+) -> Result<ObservedWorkload, String> {
+    let Some((spec, scale)) = deployment(client, key).await? else {
+        return labelled(client, key, queues).await?.ok_or_else(|| missing(key));
+    };
     let Some(selector) = Selector::try_from(spec.selector).ok().filter(|it| !it.selects_all())
     else {
         return Err(format!("the selector of the Deployment {} cannot be used", key.name));
     };
-    let parameters = ListParams::default().labels_from(&selector).limit(PODS_MAX);
+    let (pods, version) = select(client, key, &selector).await?;
+    // The operator may not read ReplicaSets, and a pod does not say whether its own is the newest.
+    let names_newest =
+        |set: &str| scale.progress.as_ref().map(|text| text.contains(&format!("{set:?}")));
+    let with_age = |pod: BarePod| {
+        let is_outdated = replica_set(&pod).and_then(names_newest) == Some(false);
+        Some(Worker { is_outdated, ..worker(pod, &key.name)? })
+    };
+    Ok(ObservedWorkload {
+        has_deployment: true,
+        template: template(spec.template),
+        workers: pods.into_iter().filter_map(with_age).collect(),
+        scale,
+        selector,
+        version,
+    })
+}
+
+/// Lists the pods with the label of one of `queues`. Returns `None` if a Deployment was meant.
+async fn labelled(
+    client: &Client,
+    key: &WorkloadKey,
+    queues: &BTreeSet<String>,
+) -> Result<Option<ObservedWorkload>, String> {
+    let Some(first) = queues.first() else { return Ok(None) };
+    let mut labels = BTreeMap::from([(QUEUE_LABEL.to_owned(), first.clone())]);
+    let mut selector = Selector::from(Expression::In(QUEUE_LABEL.to_owned(), queues.clone()));
+    // With this label, a pod admits the groups of another namespace.
+    if key.home != key.namespace {
+        labels.insert(INJECT_NAMESPACE.to_owned(), key.home.clone());
+        selector.extend([Expression::Equal(INJECT_NAMESPACE.to_owned(), key.home.clone())]);
+    }
+    let (mut pods, version) = select(client, key, &selector).await?;
+    // Jobs come and go, so no pod is no mistake, unless the name may be misspelt.
+    let needs_no_pod = pods.is_empty() && queues.contains(&key.name);
+    pods.retain(|pod| replica_set(pod).is_none());
+    if pods.is_empty() && !needs_no_pod {
+        return Ok(None);
+    }
+    let metadata = ObjectMeta { labels: Some(labels), ..ObjectMeta::default() };
+    Ok(Some(ObservedWorkload {
+        has_deployment: false,
+        template: template(PodTemplateSpec { metadata: Some(metadata), spec: None }),
+        workers: pods.into_iter().filter_map(|pod| worker(pod, &key.name)).collect(),
+        scale: Scale::default(),
+        selector,
+        version,
+    }))
+}
+
+/// Returns the pods, and the resource version of their list.
+async fn select(
+    client: &Client,
+    key: &WorkloadKey,
+    selector: &Selector,
+) -> Result<(Vec<BarePod>, String), String> {
+    let parameters = ListParams::default().labels_from(selector).limit(PODS_MAX);
     let pods =
         api(client, &key.namespace).list(&parameters).await.map_err(cannot("list the pods"))?;
     if pods.metadata.continue_.is_some_and(|token| !token.is_empty()) {
         return Err(format!("the Deployment has more than {PODS_MAX} pods"));
     }
-    Ok(ObservedWorkload {
-        template: template(spec.template),
-        workers: pods.items.into_iter().filter_map(|pod| worker(pod, &key.name)).collect(),
-        scale,
-        selector,
-        version: pods.metadata.resource_version.unwrap_or_default(),
-    })
+    Ok((pods.items, pods.metadata.resource_version.unwrap_or_default()))
 }
 
 fn template(pod: PodTemplateSpec) -> Template {
@@ -179,6 +253,7 @@ fn template(pod: PodTemplateSpec) -> Template {
     let annotations = metadata.annotations.filter(|_| is_injected).unwrap_or_default();
     let mut containers = spec.init_containers.iter().flatten().chain(&spec.containers);
     Template {
+        hash: hash::of(&whole.to_string()),
         pod: whole,
         grace_s: spec.termination_grace_period_seconds.unwrap_or(GRACE_SECONDS.cast_signed()),
         has_sidecar: is_injected || containers.any(|container| container.name == SIDECAR),
@@ -205,6 +280,11 @@ fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
     let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
     let delivers = pod.annotations().get(DELIVER_WHILE_TERMINATING);
     let is_ready = status.conditions.iter().any(|it| it.type_ == "Ready" && it.status == "True");
+    let is_preempted = status.conditions.iter().any(|condition| {
+        condition.type_ == "DisruptionTarget"
+            && condition.status == "True"
+            && condition.reason.as_deref() == Some("PreemptionByScheduler")
+    });
     let stage = match status.phase.as_str() {
         _ if pod.spec.node_name.is_empty() => Stage::Unscheduled,
         "Running" if is_ready => Stage::Ready,
@@ -216,12 +296,20 @@ fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
         start_ms: status.start_time.map(|time| time.0.as_millisecond()),
         name: pod.name_any(),
         addresses: status.pod_ips.iter().filter_map(|address| address.ip.parse().ok()).collect(),
-        is_replica: is_replica(&pod, deployment),
+        is_replica: replica_set(&pod).is_some_and(|set| belongs_to(set, deployment)),
+        is_outdated: false,
         shares_address: pod.spec.host_network,
         resource_version: pod.resource_version(),
         marks: Marks::of(&pod.metadata),
         settings_hash: pod.annotations().get(SETTINGS_HASH).cloned(),
-        symptoms: Symptoms::of(&pod.metadata, &status.containers, &status.init_containers),
+        timeouts_hash: pod.annotations().get(TIMEOUTS_HASH).cloned(),
+        preempted_ms: if is_preempted { deleted_ms(&pod.metadata) } else { None },
+        symptoms: Symptoms::of(
+            &pod.metadata,
+            &status.conditions,
+            &status.containers,
+            &status.init_containers,
+        ),
         has_sidecar: containers.any(|container| container.name == SIDECAR),
         keeps_receiving: delivers.is_some_and(|value| value == "true"),
         ends_ms: pod.metadata.deletion_timestamp.map(|time| time.0.as_millisecond()),
@@ -229,46 +317,58 @@ fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
     })
 }
 
-/// A ReplicaSet has the name of its Deployment and a hash, so it need not be read.
-fn is_replica(pod: &BarePod, deployment: &str) -> bool {
-    pod.owner_references().iter().filter(|owner| owner.kind == "ReplicaSet").any(|owner| {
-        owner.name.rsplit_once('-').is_some_and(|(stem, _)| {
-            stem == deployment || (owner.name.len() == NAME_MAX && deployment.starts_with(stem))
-        })
-    })
+fn replica_set(pod: &BarePod) -> Option<&str> {
+    let owner = pod.owner_references().iter().find(|owner| owner.kind == "ReplicaSet")?;
+    Some(&owner.name)
 }
 
-async fn deployment(client: &Client, key: &WorkloadKey) -> Result<(DeploymentSpec, Scale), String> {
+/// Has one message for a missing Deployment and one that does not admit the groups, so that a
+/// group's author learns nothing about other namespaces.
+fn missing(WorkloadKey { home, namespace, name }: &WorkloadKey) -> String {
+    if home == namespace {
+        return format!(
+            "there is no Deployment {name} in this namespace: create it, or name yours in \
+             spec.workload.name"
+        );
+    }
+    format!(
+        "there is no Deployment {name} in {namespace} with the annotation {GROUP_NAMESPACE}: {home}"
+    )
+}
+
+async fn deployment(
+    client: &Client,
+    key: &WorkloadKey,
+) -> Result<Option<(DeploymentSpec, Scale)>, String> {
     let WorkloadKey { home, namespace, name } = key;
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
     let found = deployments.get_opt(name).await.map_err(cannot("read the Deployment"))?;
-    // One message for both cases, so that a group's author learns nothing about other namespaces.
     let admitted = found.filter(|deployment| home == namespace || admits(deployment, home));
     let names_home = admitted.as_ref().is_some_and(|deployment| admits(deployment, home));
-    let Some(Deployment { metadata, spec: Some(spec), status }) = admitted else {
-        return Err(match home == namespace {
-            true => format!(
-                "there is no Deployment {name} in this namespace: create it, or name yours in \
-                 spec.workload.name"
-            ),
-            false => format!(
-                "there is no Deployment {name} in {namespace} with the annotation \
-                 {GROUP_NAMESPACE}: {home}"
-            ),
-        });
+    let Some(Deployment { metadata, spec: Some(spec), status }) = admitted else { return Ok(None) };
+    let condition = |kind: &str| {
+        status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
     };
-    let mut conditions = status.iter().flat_map(|it| it.conditions.iter().flatten());
-    let failure = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True");
-    let rejection = failure.and_then(|it| it.message.clone());
-    let is_rolling = status.is_some_and(|it| {
-        it.observed_generation < metadata.generation
-            || it.replicas.unwrap_or(0) > it.updated_replicas.unwrap_or(0)
-    });
-    let replicas = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
-    Ok((
-        spec,
-        Scale { replicas, is_rolling, names_home, rejection, version: metadata.resource_version },
-    ))
+    let failure = condition("ReplicaFailure").filter(|failure| failure.status == "True");
+    let is_unseen =
+        status.as_ref().is_some_and(|seen| seen.observed_generation < metadata.generation);
+    let has_old_pods = status
+        .as_ref()
+        .is_some_and(|seen| seen.replicas.unwrap_or(0) > seen.updated_replicas.unwrap_or(0));
+    let progress = if has_old_pods && !is_unseen { condition("Progressing") } else { None };
+    let deadline_s = spec.progress_deadline_seconds.unwrap_or(PROGRESS_DEADLINE_S);
+    let scale = Scale {
+        replicas: usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0),
+        is_rolling: is_unseen || has_old_pods,
+        names_home,
+        rejection: failure.and_then(|failure| failure.message.clone()),
+        progress_deadline_ms: i64::from(deadline_s) * 1_000,
+        progress: progress
+            .and_then(|progress| progress.message.clone())
+            .filter(|text| text.contains('"')),
+        version: metadata.resource_version,
+    };
+    Ok(Some((spec, scale)))
 }
 
 /// Sets the replicas. Returns false if the Deployment has changed since it was read as `from`.

@@ -18,6 +18,8 @@ pub(super) struct Residents {
     pub(super) stray_jobs: u64,
     /// The part of `stray_jobs` whose clients have disconnected.
     abandoned_jobs: u64,
+    /// Whether a client that matches no pod is connected.
+    pub(super) has_connected_stray: bool,
     /// The hosts of the connected clients that match no pod, and have a long job.
     pub(super) busy_strays: BTreeSet<String>,
 }
@@ -36,6 +38,7 @@ impl Residents {
             let addressed = || client.addresses().find_map(|address| by_address.get(&address));
             let Some(&pod) = named.or_else(addressed) else {
                 all.stray_jobs = all.stray_jobs.saturating_add(load.jobs);
+                all.has_connected_stray |= load.is_connected;
                 if !load.is_connected {
                     all.abandoned_jobs = all.abandoned_jobs.saturating_add(load.jobs);
                 } else if sample.long.contains(client) {
@@ -50,6 +53,9 @@ impl Residents {
             let sum = all.pods.entry(pod.to_owned()).or_default();
             sum.jobs = sum.jobs.saturating_add(load.jobs);
             sum.is_connected |= load.is_connected;
+            // Behind a mesh, the clients of a shared Proxy seem to come from loopback too.
+            let sidecar_pod = client.address.and_then(|address| by_address.get(&address));
+            sum.uses_own_sidecar |= load.uses_own_sidecar && sidecar_pod == Some(&pod);
             // A client is listed twice if only some brokers know its address, and a worker with
             // several queues has a client for each, all with the same slots.
             if counted.insert(worker_of(&client.id)) {

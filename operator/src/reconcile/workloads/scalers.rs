@@ -151,6 +151,7 @@ fn bounds(spec: &Value) -> Option<Replicas> {
         min: count("idleReplicaCount").or(count("minReplicaCount")).unwrap_or(0),
         max: count("maxReplicaCount").unwrap_or(DEFAULT_MAX),
         idle_timeout: Some(Duration::from_millis(idle_s.saturating_mul(1_000))),
+        scale_up_delay: None,
     })
 }
 

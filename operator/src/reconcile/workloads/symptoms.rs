@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::ContainerStatus;
+use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition};
 use kube::api::ObjectMeta;
 use waybill_protocol::internal::exits::ContainerExit;
 
@@ -17,7 +17,9 @@ use crate::manifests::worker::{PREFIX, WORKER};
 use crate::reconcile::pods::container_failure;
 
 /// The time that a start or a shutdown may take before it is reported.
-const PATIENCE_MS: i64 = 30_000;
+pub(super) const PATIENCE_MS: i64 = 30_000;
+/// The time that a worker may take to connect before it is reported.
+const CONNECT_MS: i64 = 120_000;
 /// Maximum characters quoted from a pod or a Deployment.
 const QUOTED_MAX: usize = 600;
 
@@ -33,33 +35,68 @@ pub(super) struct Symptoms {
     /// The concurrency that a pod with the label of a job queue was given.
     concurrency: Option<u64>,
     pub(super) exits: Vec<ContainerExit>,
+    /// The time since which the scheduler has found no node, and its reason.
+    unschedulable: Option<(i64, String)>,
+    /// Whether only the probe of its sidecar keeps it unready, which passes once a worker connects.
+    pub(super) awaits_worker: bool,
+}
+
+/// Returns the time at which a terminating pod was deleted.
+pub(super) fn deleted_ms(pod: &ObjectMeta) -> Option<i64> {
+    let end_ms = pod.deletion_timestamp.as_ref()?.0.as_millisecond();
+    Some(end_ms.saturating_sub(pod.deletion_grace_period_seconds?.saturating_mul(1_000)))
 }
 
 impl Symptoms {
     pub(super) fn of(
         pod: &ObjectMeta,
+        conditions: &[PodCondition],
         ordinary: &[ContainerStatus],
         init: &[ContainerStatus],
     ) -> Self {
         // In the order in which they stop. The application may be a native sidecar.
         let all = ordinary.iter().chain(init.iter().rev().take_while(|it| it.name != SIDECAR));
         let containers: Vec<_> = all.collect();
-        let end = pod.deletion_timestamp.as_ref().zip(pod.deletion_grace_period_seconds);
-        let deleted_ms = end.map(|(end, grace_s)| {
-            end.0.as_millisecond().saturating_sub(grace_s.saturating_mul(1_000))
-        });
         let running = containers.iter().find(|it| it.state.iter().any(|it| it.running.is_some()));
-        let stopping = deleted_ms.zip(running.map(|container| container.name.clone()));
+        let stopping = deleted_ms(pod).zip(running.map(|container| container.name.clone()));
         // Without the label, a pod may start before its topic exists, and is expected to restart.
         let is_labelled = pod.labels.iter().any(|labels| labels.contains_key(QUEUE_LABEL));
         let application = containers.iter().copied().filter(|it| is_labelled && it.name != WORKER);
         let failures = application.filter_map(failure).collect();
         let given = pod.annotations.as_ref().filter(|_| is_labelled);
         let concurrency = given.and_then(|all| all.get(CONCURRENCY)?.parse().ok());
+        let awaits_worker = init.iter().any(|status| status.name == SIDECAR && !status.ready)
+            && containers.iter().all(|status| status.ready);
         let name = pod.name.as_deref().unwrap_or_default();
-        let exits = exits::of_pod(name, ordinary.iter().chain(init));
-        Self { stopping, stuck: stuck(pod, &containers), failures, concurrency, exits }
+        Self {
+            exits: exits::of_pod(name, ordinary.iter().chain(init)),
+            stopping,
+            stuck: stuck(pod, &containers),
+            failures,
+            concurrency,
+            unschedulable: unschedulable(conditions),
+            awaits_worker,
+        }
     }
+
+    /// Returns the scheduler's reason, if the pod has been without a node for a while.
+    fn lasting_refusal(&self, now_ms: i64) -> Option<&str> {
+        let (since_ms, reason) = self.unschedulable.as_ref()?;
+        if now_ms.saturating_sub(*since_ms) >= PATIENCE_MS { Some(reason) } else { None }
+    }
+
+    /// Returns whether the pod has waited a while for a resource that other pods may hold.
+    pub(super) fn lacks_resources(&self, now_ms: i64) -> bool {
+        self.lasting_refusal(now_ms).is_some_and(|reason| reason.contains("Insufficient "))
+    }
+}
+
+fn unschedulable(conditions: &[PodCondition]) -> Option<(i64, String)> {
+    let refusal = conditions.iter().find(|condition| {
+        condition.type_ == "PodScheduled" && condition.reason.as_deref() == Some("Unschedulable")
+    })?;
+    let since_ms = refusal.last_transition_time.as_ref()?.0.as_millisecond();
+    Some((since_ms, refusal.message.clone().unwrap_or_default()))
 }
 
 /// The text stays the same through a cycle of restarts, so that it causes only one event.
@@ -188,12 +225,8 @@ impl Overrides {
     }
 }
 
-/// Returns the warnings about a workload as it was at `observed_ms`.
-pub(super) fn warnings(
-    workload: &ObservedWorkload,
-    last_jobs: &LastJobs,
-    observed_ms: i64,
-) -> Vec<GroupWarning> {
+/// Returns the warnings about pods that will not work until somebody acts, as of `observed_ms`.
+pub(super) fn failures(workload: &ObservedWorkload, observed_ms: i64) -> Vec<GroupWarning> {
     let is_overdue = |since_ms: i64| observed_ms.saturating_sub(since_ms) >= PATIENCE_MS;
     let rejected = workload.scale.rejection.as_ref().map(|reason| {
         let message = format!("the Deployment cannot create pods: {reason:.QUOTED_MAX$}");
@@ -209,7 +242,49 @@ pub(super) fn warnings(
         let message = format!("the pod {} gets no job: {problem:.QUOTED_MAX$}", pod.name);
         Some(GroupWarning::new("WorkerNotReady", message))
     });
-    let lingering = workload.workers.iter().find_map(|pod| {
+    rejected.into_iter().chain(stuck).collect()
+}
+
+/// Names a pod that has been without a node for a while.
+pub(super) fn unschedulable_pod(workload: &ObservedWorkload, now_ms: i64) -> Option<GroupWarning> {
+    let mut staying = workload.workers.iter().filter(|pod| !pod.is_terminating());
+    let (pod, reason) =
+        staying.find_map(|pod| Some((pod, pod.symptoms.lasting_refusal(now_ms)?)))?;
+    let remedy = if workload.scale.is_rolling && pod.symptoms.lacks_resources(now_ms) {
+        "; if older pods hold what it needs, give the Deployment's strategy maxSurge: 0 and \
+         maxUnavailable: 1"
+    } else {
+        ""
+    };
+    let reason = reason.trim_end_matches('.');
+    let message = format!("the pod {} finds no node: {reason:.QUOTED_MAX$}{remedy}", pod.name);
+    Some(GroupWarning::new("WorkerUnschedulable", message))
+}
+
+/// Names a pod that has run for a while, although its worker has never connected.
+pub(super) fn unconnected_pod(
+    workload: &ObservedWorkload,
+    has_had_worker: impl Fn(&Worker) -> bool,
+    now_ms: i64,
+) -> Option<GroupWarning> {
+    let is_overdue = |pod: &Worker| pod.start_ms.is_some_and(|ms| now_ms - ms >= CONNECT_MS);
+    let pod = workload.staying_pods().find(|pod| is_overdue(pod) && !has_had_worker(pod))?;
+    let message = format!(
+        "no worker of this queue has connected from the pod {} in the two minutes since its start: \
+         unless it is still loading, see its events and its log",
+        pod.name
+    );
+    Some(GroupWarning::new("WorkerNotConnected", message))
+}
+
+/// Names a deleted pod that still ran at `observed_ms`, although it had no job.
+pub(super) fn lingering_pod(
+    workload: &ObservedWorkload,
+    last_jobs: &LastJobs,
+    observed_ms: i64,
+) -> Option<GroupWarning> {
+    let is_overdue = |since_ms: i64| observed_ms.saturating_sub(since_ms) >= PATIENCE_MS;
+    workload.workers.iter().find_map(|pod| {
         let (_, container) = pod.symptoms.stopping.as_ref().filter(|it| is_overdue(it.0))?;
         let message = format!(
             "the pod {} is deleted and has no job, but its container {container} still runs: \
@@ -220,6 +295,5 @@ pub(super) fn warnings(
         );
         let is_idle = last_jobs.0.get(&pod.name).copied().is_none_or(is_overdue);
         is_idle.then(|| GroupWarning::new("PodLingers", message))
-    });
-    [rejected, stuck, lingering].into_iter().flatten().collect()
+    })
 }

@@ -1,34 +1,33 @@
 //! Follows one workload from round to round.
 
+mod reports;
+mod statuses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::FutureExt;
 use kube::ResourceExt;
 use tokio::task::JoinSet;
-use waybill_admin::groups;
-use waybill_protocol::internal::pools::{Pool, WorkloadReport};
-use waybill_protocol::remoting::DrainList;
 
 use super::activation::Activation;
-use super::brokers::ask_all;
+use super::availability::Availability;
 use super::claims::Claim;
-use super::drains::{Announcement, draining};
+use super::drains::Announcement;
 use super::heartbeats::Heartbeats;
-use super::mistakes::{GroupHistory, Setup};
+use super::mistakes::GroupHistory;
 use super::nodes::LeavingNodes;
 use super::plan::{Holder, Policy, Sample, Worker, plan};
 use super::pods::{self, ObservedWorkload};
+use super::releases::Releases;
 use super::residents::Residents;
 use super::scaling::{Facts, Scaling};
-use super::symptoms::{self, Absences, LastJobs, Overrides};
-use super::{
-    RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, exits, report, rollouts, spend,
-};
-use crate::admin::AdminError;
+use super::survey::broker_key;
+use super::symptoms::{Absences, LastJobs, Overrides};
+use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, spend};
 use crate::api::{ConsumerGroup, GroupWarning, Reason, Replicas, Workload};
-use crate::reconcile::broker_resource::{BrokerResource, BrokerTargets, brokers};
-use crate::reconcile::{group_warnings, status};
+use crate::reconcile::{BrokerResource, requests_pause, status};
 
 /// Replaces [`RECHECK_MS`] while a pod that may be busy has no address, or a scaled Deployment
 /// rolls out.
@@ -47,14 +46,13 @@ const TAINTS_FORBIDDEN: &str = "spec.workload.moveOnTaints has no effect: let th
 #[derive(Default)]
 pub(super) struct Tracker {
     /// The groups that name the workload. A pod is busy if it works for any of them.
-    pub(super) groups: Vec<Arc<ConsumerGroup>>,
+    groups: Vec<Arc<ConsumerGroup>>,
+    /// Whether it has no pods and nothing to report, so that only a job or a change concerns it.
+    is_at_rest: bool,
     /// The time of the last comparison that the budget allowed to write.
     pub(super) served_ms: i64,
     /// The history of each group, by the name of its resource.
     histories: BTreeMap<String, GroupHistory>,
-    /// The brokers by the name of their Broker, as of `targets_ms`. Reading them takes a Secret.
-    targets: BTreeMap<String, BrokerTargets>,
-    targets_ms: i64,
     /// The claim of the groups that name the Deployment from other namespaces.
     pub(super) foreign: Claim,
     /// The busy holders of `groups`, and whether some may be missing.
@@ -65,6 +63,9 @@ pub(super) struct Tracker {
     /// The busy holders of all namespaces.
     busy: BTreeSet<Holder>,
     policy: Policy,
+    /// The labels that find the pods if there is no Deployment. They outlast the groups, so that
+    /// the marks can be removed.
+    labels: BTreeSet<String>,
     /// The Deployment and its pods, as of `observed_ms`.
     observed: Option<ObservedWorkload>,
     observed_ms: i64,
@@ -85,6 +86,11 @@ pub(super) struct Tracker {
     /// Whether a busy pod cost no more than an idle one in the last comparison.
     is_misranked: bool,
     scaling: Scaling,
+    /// Absent until a Deployment has been read.
+    releases: Option<Releases>,
+    availability: Availability,
+    /// A pod that has worked for a job queue outside `groups`, and that queue.
+    other_queue: Option<(String, String)>,
     /// Whether a ScaledObject scales the workload, and its bounds if it follows `scaling`.
     has_keda: bool,
     guided: Option<Replicas>,
@@ -105,6 +111,30 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
+    pub(super) fn set_groups(&mut self, mut groups: Vec<Arc<ConsumerGroup>>) {
+        groups.sort_by(|one, other| one.metadata.name.cmp(&other.metadata.name));
+        let is_same = |(old, new): (&Arc<ConsumerGroup>, &Arc<ConsumerGroup>)| {
+            old.metadata.resource_version == new.metadata.resource_version
+        };
+        self.is_at_rest &=
+            groups.len() == self.groups.len() && self.groups.iter().zip(&groups).all(is_same);
+        self.groups = groups;
+    }
+
+    /// Takes note of the Deployment's newest resource version.
+    pub(super) fn note_deployment(&mut self, version: &str) {
+        let known = self.observed.as_ref().and_then(|observed| observed.scale.version.as_deref());
+        if known != Some(version) {
+            self.due_ms = 0;
+        }
+    }
+
+    /// Returns whether the operator must leave the Deployment and its autoscaler alone. It still
+    /// marks and drains pods, which only protects their jobs.
+    fn is_paused(&self) -> bool {
+        self.groups.iter().any(|group| requests_pause(&**group))
+    }
+
     /// Returns whether any of the groups asks to keep node autoscalers from busy pods.
     fn is_protected(&self) -> bool {
         self.asks_for_protection() || self.foreign.is_protected
@@ -148,7 +178,6 @@ impl Tracker {
     }
 
     pub(super) async fn update(&mut self, key: &WorkloadKey, round: &Round<'_>) {
-        let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
         let scalers = round.scalers.get(&key.namespace);
         let has_keda = scalers.is_some_and(|it| it.scaled_object(&key.name).is_some());
         let guided = scalers.and_then(|it| it.guided(&key.name, &self.groups));
@@ -159,6 +188,28 @@ impl Tracker {
         if self.needs_nodes() && round.nodes.is_loading {
             return;
         }
+        if !self.is_at_rest || self.is_woken(round).await {
+            // Boxed, because every workload at rest would otherwise hold the memory for it.
+            self.follow(key, round).boxed().await;
+        }
+    }
+
+    async fn is_woken(&self, round: &Round<'_>) -> bool {
+        if self.due_ms == 0 || (round.now_ms() >= self.due_ms && spend(&round.rechecks)) {
+            return true;
+        }
+        for group in &self.groups {
+            if let Some(survey) = round.survey(group)
+                && survey.has_jobs(group, round.kind).await
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn follow(&mut self, key: &WorkloadKey, round: &Round<'_>) {
+        let (context, now_ms) = (&round.kind.context, round.now_ms());
         let sample = self.sample(round, now_ms).await;
         (self.own_busy, self.has_gap) = (sample.busy(&self.own_busy), sample.gap.is_some());
         let busy = &self.own_busy | &self.foreign.busy;
@@ -182,6 +233,7 @@ impl Tracker {
                 self.observed.take_if(|_| now_ms - self.observed_ms >= FORGET_MS);
             }
         }
+        self.record_releases(now_ms);
         self.scale(key, &sample, round).await;
         self.withdraw_reports(round).await;
         self.announce(round).await;
@@ -212,6 +264,16 @@ impl Tracker {
                 report(group, problem.as_deref(), context).await;
             }
         }
+        let is_published = self.publish_pool(key, round).await;
+        let is_empty = |seen: &ObservedWorkload| seen.scale.replicas + seen.workers.len() == 0;
+        // KEDA's scaler takes a pool that is not reported for one without an operator.
+        self.is_at_rest = self.observed.as_ref().is_some_and(is_empty)
+            && !self.has_keda
+            && problem.is_none()
+            && is_published
+            && self.own_busy.is_empty()
+            && self.checked_ms >= self.observed_ms
+            && self.scaling.knows_scalers;
     }
 
     /// Returns the nodes that this workload leaves, even if it has no pod there.
@@ -251,6 +313,8 @@ impl Tracker {
             is_shared: self.foreign.has_groups,
             scalers: round.scalers.get(&key.namespace).map(|scalers| &**scalers),
             guided: self.guided,
+            is_paused: self.is_paused(),
+            is_on_trial: self.releases.as_ref().is_some_and(|past| past.is_on_trial(observed)),
             observed,
             is_fresh: self.is_fresh,
             has_new_costs: self.has_new_costs,
@@ -279,48 +343,50 @@ impl Tracker {
 
     /// Asks all brokers of all groups for their clients.
     async fn sample(&mut self, round: &Round<'_>, now_ms: i64) -> Sample {
-        if now_ms - self.targets_ms >= RETRY_MS {
-            (self.targets, self.targets_ms) = (BTreeMap::new(), now_ms);
-        }
         self.histories.retain(|name, _| self.groups.iter().any(|it| it.name_any() == *name));
         let (mut sample, is_scaled) = (Sample::default(), self.decides_replicas());
         self.is_broker_away = false;
         for group in &self.groups {
-            let broker = &group.broker_ref().name;
-            if !self.targets.contains_key(broker)
-                && let Ok(Some(targets)) = brokers(&**group, round.kind).await
-            {
-                self.targets.insert(broker.clone(), targets);
-            }
-            let Some(targets) = self.targets.get(broker) else {
-                sample.gap = Some(format!("the Broker {broker} cannot be found"));
-                continue;
-            };
-            let request = groups::workers(group.name_on_brokers(), is_scaled);
-            let mut views = Vec::new();
-            for (address, answer) in ask_all(targets, &request, &round.kind.context).await {
-                match answer {
-                    Ok(view) => views.extend(view),
-                    Err(error) => {
-                        self.is_broker_away |= matches!(error, AdminError::Unreachable(_));
-                        sample.gap = Some(format!("cannot ask {address} for its jobs: {error}"));
-                    }
-                }
-            }
-            let (details, backlogs): (Vec<_>, Vec<_>) = views.into_iter().unzip();
+            let Some(survey) = round.survey(group) else { continue };
+            let views = survey.views(group, is_scaled, round.kind).await;
+            self.is_broker_away |= views.is_broker_away;
+            sample.gap = views.gap.clone().or(sample.gap);
             if is_scaled {
-                sample.add_backlogs(backlogs);
+                sample.add_backlogs(views.backlogs.clone());
             }
             let reported = group.status.as_ref().map_or(&[][..], |status| &status.warnings);
             let resume = || GroupHistory::resume(reported, now_ms);
-            self.histories.entry(group.name_any()).or_insert_with(resume).record(&details, now_ms);
-            details.into_iter().for_each(|detail| sample.add(detail));
+            let history = self.histories.entry(group.name_any()).or_insert_with(resume);
+            history.record(&views.details, now_ms);
+            views.details.iter().for_each(|detail| sample.add(detail));
         }
+        self.add_other_jobs(&mut sample, round).await;
         // An idle pod that is unknown so far may run on a leaving node.
         if !self.leaving_nodes(round).is_empty() {
             self.due_ms = self.due_ms.min(self.served_ms + RETRY_MS);
         }
         sample
+    }
+
+    /// Adds the jobs that the pods run for job queues which do not name the workload.
+    async fn add_other_jobs(&mut self, sample: &mut Sample, round: &Round<'_>) {
+        let Some(observed) = self.observed.as_ref().filter(|seen| !seen.workers.is_empty()) else {
+            return;
+        };
+        let brokers: BTreeSet<_> = self.groups.iter().map(|group| broker_key(group)).collect();
+        for broker in &brokers {
+            let Some(survey) = round.surveys.get(broker) else { continue };
+            let by_host = survey.clients_by_host(round.kind).await;
+            for pod in &observed.workers {
+                for other in by_host.get(&pod.name).into_iter().flatten() {
+                    if self.groups.iter().any(|group| group.name_on_brokers() == other.queue) {
+                        continue;
+                    }
+                    sample.add_jobs(&other.id, &other.client, other.now_ms);
+                    self.other_queue.get_or_insert_with(|| (pod.name.clone(), other.queue.clone()));
+                }
+            }
+        }
     }
 
     /// Reads the pods, and annotates as many of those that changed as the budget allows.
@@ -336,7 +402,16 @@ impl Tracker {
         if !context.scope.has(&key.namespace) {
             return Err(format!("the operator does not watch the namespace {}", key.namespace));
         }
-        let observed = pods::list(&context.client, key).await?;
+        // Only a Deployment can be scaled, and only a job queue's pods must have its label.
+        if self.decides_replicas() || self.groups.iter().any(|group| !group.spec.job_queue) {
+            self.labels.clear();
+        } else if !self.groups.is_empty() {
+            self.labels = self.groups.iter().map(|group| group.name_any()).collect();
+        }
+        let mut observed = pods::list(&context.client, key, &self.labels).await?;
+        if self.workloads().any(|workload| workload.move_on_preemption) {
+            observed.workers.iter_mut().for_each(Worker::hasten_preemption);
+        }
         self.residents = Residents::of(&observed.workers, sample);
         (self.observed, self.observed_ms) = (Some(observed), now_ms);
         (self.policy, self.is_fresh) = (self.current_policy(round), true);
@@ -391,149 +466,6 @@ impl Tracker {
                 key.name
             )),
             None => Ok(()),
-        }
-    }
-
-    /// Clears the reports of groups that no longer name the workload. If that fails, they lapse.
-    async fn withdraw_reports(&mut self, round: &Round<'_>) {
-        for group in std::mem::take(&mut self.announced) {
-            if self.groups.iter().any(|it| it.metadata.name == group.metadata.name) {
-                self.announced.push(group);
-            } else if let Ok(Some(targets)) = brokers(&*group, round.kind).await {
-                let context = &round.kind.context;
-                Announcement::default().send(group.name_on_brokers(), &targets, context).await;
-            }
-        }
-    }
-
-    /// Reports the pods again and again, as brokers do not store them.
-    async fn announce(&mut self, round: &Round<'_>) {
-        let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
-        let Some(ObservedWorkload { workers: pods, .. }) = &self.observed else {
-            self.announcement = Announcement::default();
-            return;
-        };
-        let workers = draining(pods, &self.residents, &self.policy, now_ms);
-        let is_scaled = self.decides_replicas();
-        // The response tells of short jobs, which keep the last pod.
-        let is_urgent = !workers.is_empty() || (is_scaled && !pods.is_empty());
-        let (aliases, target) = (self.residents.aliases.clone(), self.scaling.target.clone());
-        let report = WorkloadReport {
-            drains: DrainList { group: String::new(), workers },
-            exits: exits::latest(pods.iter().flat_map(|pod| &pod.symptoms.exits)),
-            pool: Some(Pool {
-                is_pending: !self.scaling.knows_scalers,
-                is_scaled,
-                aliases,
-                target,
-            }),
-        };
-        let last = &self.announcement;
-        let is_known = report == last.report && !last.is_incomplete && !self.has_gap;
-        if is_known && !is_urgent && now_ms - last.sent_ms < RETRY_MS {
-            return;
-        }
-        let mut announcement = Announcement { report, sent_ms: now_ms, ..Announcement::default() };
-        for group in self.groups.iter().filter(|group| !has_name_conflict(group)) {
-            match self.targets.get(&group.broker_ref().name) {
-                Some(targets) => announcement.send(group.name_on_brokers(), targets, context).await,
-                None => announcement.is_incomplete = true,
-            }
-        }
-        (self.announcement, self.announced) = (announcement, self.groups.clone());
-    }
-
-    /// Rolls out outdated pods, and returns the warnings about those that do not start or end.
-    async fn examine_pods(&mut self, key: &WorkloadKey, round: &Round<'_>) -> Vec<GroupWarning> {
-        let (Some(observed), context) = (&self.observed, &round.kind.context) else {
-            return Vec::new();
-        };
-        let (residents, pods) = (&self.residents, &observed.workers);
-        let has_other_jobs = !self.foreign.busy.is_empty();
-        let now_ms = context.clock.now_ms();
-        self.last_jobs.record(pods, |pod| has_other_jobs || residents.load(pod).jobs > 0, now_ms);
-        let mut warnings = symptoms::warnings(observed, &self.last_jobs, self.observed_ms);
-        let (heartbeats, is_scaled) = (&self.heartbeats, self.decides_replicas());
-        let is_absent = |pod: &Worker| {
-            let load = residents.load(pod);
-            is_scaled && heartbeats.has_had_worker(pod) && !load.is_connected && load.jobs == 0
-        };
-        warnings.extend(self.absences.check(pods, is_absent, now_ms));
-        // The workers of several groups may share one concurrency, and each state all of it.
-        if self.groups.len() == 1 {
-            warnings.extend(self.overrides.check(pods, residents, now_ms));
-        }
-        match rollouts::start_if_outdated(key, &self.groups, observed, context).await {
-            Ok(true) => self.due_ms = 0,
-            Ok(false) => {}
-            Err(problem) => warnings.push(GroupWarning::new("WorkersOutdated", problem)),
-        }
-        warnings
-    }
-
-    async fn keep_keda_active(&mut self, key: &WorkloadKey, round: &Round<'_>) {
-        let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
-        self.activation.record(self.is_broker_away || self.foreign.is_broker_away, now_ms);
-        if let (Some(observed), Some(scalers)) = (&self.observed, round.scalers.get(&key.namespace))
-        {
-            let has_workers = observed.scale.replicas > 0 && !self.groups.is_empty();
-            self.activation.apply(key, scalers, has_workers, &context.client, now_ms).await;
-        }
-    }
-
-    /// Adds the variables that a trigger asks for to the pod template, or returns the obstacle.
-    async fn give_keys_to_keda(
-        &mut self,
-        key: &WorkloadKey,
-        round: &Round<'_>,
-    ) -> Option<GroupWarning> {
-        let scalers = &round.scalers.get(&key.namespace)?.all;
-        let request = scalers.iter().find(|it| it.deployment == key.name)?.keys.as_ref()?;
-        let template = &self.observed.as_ref()?.template.pod;
-        let result = request.fulfil(key, &self.groups, template, &round.kind.context.client).await;
-        if result == Ok(true) {
-            self.due_ms = 0;
-        }
-        let message = format!("KEDA cannot get the keys of the workers: {}", result.err()?);
-        Some(GroupWarning::new("ScalerWithoutKeys", message))
-    }
-
-    /// Updates the warnings of the groups.
-    async fn check(
-        &mut self,
-        key: &WorkloadKey,
-        round: &Round<'_>,
-        more: &[GroupWarning],
-        now_ms: i64,
-    ) {
-        let is_lost = self.failing_since_ms.is_some_and(|since| now_ms - since >= PATIENCE_MS);
-        let scalers = round.scalers.get(&key.namespace);
-        for group in &self.groups {
-            let mut warnings =
-                match (&self.observed, scalers, self.histories.get(&group.name_any())) {
-                    (Some(workload), Some(scalers), Some(history)) => {
-                        let setup = Setup {
-                            group: group.name_on_brokers(),
-                            history,
-                            resource: group,
-                            groups: &self.groups,
-                            key,
-                            workload,
-                            scalers,
-                            nodes: &self.policy.nodes,
-                            is_misranked: self.is_misranked,
-                        };
-                        setup.warnings()
-                    }
-                    _ if is_lost => {
-                        let warn = |problem| GroupWarning::new("WorkloadProblem", problem);
-                        self.pod_problem.iter().cloned().map(warn).collect()
-                    }
-                    _ => continue,
-                };
-            warnings.extend_from_slice(more);
-            self.checked_ms = now_ms;
-            group_warnings::report(group, &warnings, round.kind).await;
         }
     }
 }

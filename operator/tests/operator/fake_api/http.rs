@@ -196,7 +196,9 @@ impl FakeApi {
 fn patch(state: &mut State, route: &Route, kind: &str, body: &Value, now_ms: i64) -> Answer {
     let key = route.key();
     let before = state.get(&key);
-    let name = format!("dev.waybill.v1alpha1.{}", body["kind"].as_str().unwrap_or_default());
+    // A merge patch need not name its kind.
+    let typed = before.as_ref().unwrap_or(body);
+    let name = format!("dev.waybill.v1alpha1.{}", typed["kind"].as_str().unwrap_or_default());
     let mut declared = body.clone();
     if let Some(schema) = state.schemas.get(&name)
         && let Some(fields) = declared.get_mut("status").and_then(Value::as_object_mut)

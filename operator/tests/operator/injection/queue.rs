@@ -144,3 +144,42 @@ async fn a_deletion_is_announced_to_labelled_workers_without_a_hook_of_their_own
         assert_eq!(variable(&sidecar, "WAYBILL_ANNOUNCE_DELETION") == "true", is_announced);
     }
 }
+
+#[tokio::test]
+async fn only_pods_of_a_deployment_whose_workers_have_connected_wait_for_theirs() {
+    let webhook = Webhook::new(json!({}));
+    webhook.put_queue(json!({ "workload": { "name": "renders" } }));
+    for (proved_by, owner, choice, waits) in [
+        ("default/renders", "renders-6f56", None, true),
+        ("default/renders", "renders-6f56", Some("false"), false),
+        ("default/renders", "renders-web-6f56", None, false),
+        ("default/earlier", "renders-6f56", None, false),
+        ("default/earlier", "others-6f56", Some("true"), true),
+    ] {
+        let pool = json!({
+            "deployment": proved_by, "desiredReplicas": 1, "readyReplicas": 1, "message": "",
+            "reason": "WorkersConnected", "triedTemplate": "", "waitsForWorkers": true,
+        });
+        let status = json!({ "pool": pool });
+        webhook.rig.rig.api.edit("consumergroups", "renders", |group| group["status"] = status);
+        let mut pod = labelled("renders");
+        pod["metadata"]["ownerReferences"] = json!([{ "kind": "ReplicaSet", "name": owner }]);
+        if let Some(choice) = choice {
+            pod["metadata"]["annotations"]["waybill.dev/wait-for-worker"] = json!(choice);
+        }
+        let (plain, _) = webhook.ask("default", &pod).await;
+        let path = &plain["spec"]["initContainers"][0]["readinessProbe"]["httpGet"]["path"];
+        assert_eq!(path == "/healthz?worker=connected", waits, "{proved_by} {owner} {choice:?}");
+        assert_eq!(
+            webhook.ask("default", &plain).await.0,
+            plain,
+            "a second review changes nothing"
+        );
+
+        pod["spec"]["initContainers"] =
+            json!([{ "name": "istio-proxy", "restartPolicy": "Always" }]);
+        let (meshed, _) = webhook.ask("default", &pod).await;
+        let command = &meshed["spec"]["initContainers"][1]["readinessProbe"]["exec"]["command"];
+        assert_eq!(command[3] == "--worker", waits);
+    }
+}

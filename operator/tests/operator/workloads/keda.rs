@@ -74,6 +74,9 @@ async fn kedas_maximum_counts_a_terminating_pod_or_the_group_is_warned() {
     for (workload, is_exact) in [(json!({}), false), (json!({ "concurrency": 4 }), true)] {
         let mut farm = Farm::under_keda(workload).await;
         assert!(farm.gets_job(0, "w-0").await && farm.gets_job(0, "w-1").await);
+        for _ in 1..4 {
+            assert!(farm.gets_job(0, "w-0").await);
+        }
         farm.send_jobs(30).await;
         farm.evict("w-0", 3_600);
         farm.rig.api.edit("scaledobjects", "s", |it| it["spec"]["maxReplicaCount"] = json!(2));

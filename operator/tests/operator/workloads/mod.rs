@@ -4,7 +4,10 @@ mod drains;
 mod injected;
 mod keda;
 mod marks;
+mod releases;
+mod rest;
 mod scaling;
+mod shapes;
 mod warnings;
 
 use std::time::Duration;

@@ -70,6 +70,7 @@ async fn the_round_after_a_job_asks_for_its_pod_up_to_the_maximum() {
     assert_eq!(farm.rig.api.writes().iter().filter(|it| it.ends_with("/scale")).count(), 4);
     let event = ("ScaledUp".into(), "scaled the Deployment workers from 3 to 4".into());
     assert!(farm.rig.api.events().contains(&event));
+    farm.until(|farm| farm.status()["pool"]["desiredReplicas"] == 5).await;
     farm.assert_rests().await;
 }
 
@@ -150,7 +151,36 @@ async fn a_job_between_two_rounds_keeps_the_last_pod() {
 }
 
 #[tokio::test]
-async fn a_busy_terminating_pod_counts_against_the_maximum() {
+async fn terminating_pods_count_against_the_maximum_with_the_slots_that_they_use() {
+    let mut farm = Farm::scaled(2, 2).await;
+    assert!(farm.gets_job(0, "w-0").await && farm.gets_job(0, "w-1").await);
+    farm.evict("w-0", 3_600);
+    farm.evict("w-1", 3_600);
+    for name in ["new-0", "new-1"] {
+        farm.rig.api.put(&pod("default", name, "workers"));
+        farm.set_ready(name, "True");
+    }
+    farm.send_jobs(8).await;
+    farm.pass_idle_time().await;
+    assert_eq!(farm.replicas(), 2);
+    assert!(farm.gets_job(0, "new-0").await && farm.gets_job(1, "new-1").await);
+}
+
+#[tokio::test]
+async fn a_further_pod_is_added_only_if_jobs_need_it_for_the_whole_delay() {
+    let mut farm = Farm::scaled(0, 5).await;
+    let replicas = json!({ "max": 5, "scaleUpDelay": "30s" });
+    farm.set_workload(json!({ "concurrency": 4, "replicas": replicas })).await;
+    for (jobs, waited_s, replicas) in [(8, 0, 1), (0, 20, 1), (12, 0, 1), (0, 10, 2), (0, 20, 5)] {
+        farm.send_jobs(jobs).await;
+        farm.rig.clock.advance(waited_s * 1_000);
+        farm.rounds().await;
+        assert_eq!(farm.replicas(), replicas, "after {jobs} jobs and {waited_s} s");
+    }
+}
+
+#[tokio::test]
+async fn a_full_terminating_pod_counts_against_the_maximum() {
     let mut farm = Farm::scaled(3, 3).await;
     assert!(farm.gets_job(0, "w-0").await && farm.gets_job(0, "w-1").await);
     farm.send_jobs(30).await;

@@ -125,7 +125,7 @@ pub(super) struct InFlight {
 }
 
 impl Connection {
-    /// Opens a connection to `address` (`host:port`) for a short series of requests.
+    /// Opens a connection to `address` (`host:port`).
     ///
     /// Unlike [`RemoteTransport`](super::RemoteTransport), it remembers no earlier failure, never
     /// reconnects and does not probe a silent server.
@@ -145,9 +145,9 @@ impl Connection {
     /// Sends `request` and returns the response, whatever its code. The caller adds the timeout.
     ///
     /// # Errors
-    /// The connection ended before the response arrived.
-    pub async fn call(&mut self, request: Command) -> Result<Command, CloseReason> {
-        // With `&mut self` no other request is in flight, so only a closed connection fails.
+    /// The connection ended before the response arrived. A request beyond `max_in_flight` fails
+    /// with [`CloseReason::Local`].
+    pub async fn call(&self, request: Command) -> Result<Command, CloseReason> {
         if let Ok(in_flight) = self.send(request).await
             && let Ok(response) = in_flight.response().await
         {
@@ -190,7 +190,8 @@ impl Connection {
     }
 
     /// Whether new requests may be sent.
-    pub(super) fn is_open(&self) -> bool {
+    #[must_use]
+    pub fn is_open(&self) -> bool {
         !self.shared.closed.is_cancelled() && !self.shared.retired.load(Ordering::Relaxed)
     }
 

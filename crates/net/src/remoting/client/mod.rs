@@ -200,7 +200,7 @@ impl RemoteTransport {
     async fn connect(&self, endpoint: &Endpoint, address: &str) -> io::Result<Arc<Connection>> {
         let limit = self.options.connect_timeout;
         let stream = self.dialer.dial(address, limit).await?;
-        let mut connection = Connection::start(
+        let connection = Connection::start(
             address,
             stream,
             &self.options,

@@ -11,8 +11,9 @@ use super::super::residents::Residents;
 use super::super::scalers::Scalers;
 use super::super::symptoms::Absences;
 use super::super::tracker::has_name_conflict;
+use super::rollout::set_aside_new_pods;
 use super::rule::{Bounds, Pod, Role, Situation};
-use crate::api::{ConsumerGroup, GroupWarning, QUEUE_LABEL, Replicas};
+use crate::api::{ConsumerGroup, Duration, GroupWarning, QUEUE_LABEL, Replicas};
 
 /// A job whose pod ends within this time gets its next pod already.
 const HEAD_START_MS: i64 = 30_000;
@@ -31,6 +32,9 @@ pub(in super::super) struct Facts<'a> {
     pub(in super::super) scalers: Option<&'a Scalers>,
     /// The result of [`Scalers::guided`].
     pub(in super::super) guided: Option<Replicas>,
+    pub(in super::super) is_paused: bool,
+    /// Whether no pod has worked with the Deployment's template yet.
+    pub(in super::super) is_on_trial: bool,
     pub(in super::super) observed: &'a ObservedWorkload,
     /// Whether `observed` was read after `sample`.
     pub(in super::super) is_fresh: bool,
@@ -47,6 +51,10 @@ pub(in super::super) struct Facts<'a> {
 impl Facts<'_> {
     /// Returns the settings of a group or of KEDA. An error is the reason not to apply them.
     pub(super) fn settings(&self) -> Result<Option<Replicas>, String> {
+        // The pods may be from before the groups asked for replicas, which take a Deployment.
+        if self.is_paused || !self.observed.has_deployment {
+            return Ok(None);
+        }
         let WorkloadKey { name, home, .. } = self.key;
         let mut all = self.groups.iter().filter_map(|it| it.spec.workload.as_ref()?.replicas);
         let Some(settings) = all.next().or(self.guided) else { return Ok(None) };
@@ -86,6 +94,7 @@ impl Facts<'_> {
             min: usize::try_from(settings.min).unwrap_or(0),
             max: usize::try_from(settings.max).unwrap_or(0),
             idle_ms: i64::try_from(settings.idle().as_millis()).unwrap_or(i64::MAX),
+            delay_ms: settings.scale_up_delay.map_or(0, Duration::millis),
             slots: of_groups.chain(of_template).min().or(stated_slots).unwrap_or(1),
             has_hpa: self.guided.is_some(),
         }
@@ -102,16 +111,29 @@ impl Facts<'_> {
         let strays = self.residents.strays_needing_pods(workers);
         let mut waiting = self.sample.waiting;
         waiting.startable = moving.chain([strays]).fold(waiting.startable, u64::saturating_add);
-        Situation {
+        // KEDA only carries out a number of replicas.
+        let is_own = self.guided.is_none();
+        let mut cramped = self.observed.staying_pods().filter(|pod| is_own && !pod.is_outdated);
+        let cramped = cramped.find(|pod| pod.symptoms.lacks_resources(self.now_ms));
+        let mut situation = Situation {
             now_ms: self.now_ms,
             replicas: self.observed.scale.replicas,
             pods: self.observed.own_pods().filter_map(|worker| self.pod(worker)).collect(),
             waiting,
             has_progressed,
             is_complete: self.policy.is_complete,
-            is_order_unknown: self.observed.scale.is_rolling || self.has_new_costs,
+            is_on_trial: is_own && self.is_on_trial,
+            cramped_pod: cramped.map(|pod| pod.name.clone()),
+            pods_set_aside: 0,
+            is_order_unknown: self.has_new_costs,
             has_starting_pod: self.observed.own_pods().any(|worker| self.is_starting(worker)),
+        };
+        if self.observed.scale.is_rolling {
+            let set_aside = if is_own { set_aside_new_pods(&mut situation.pods) } else { None };
+            situation.pods_set_aside = set_aside.unwrap_or(0);
+            situation.is_order_unknown |= set_aside.is_none();
         }
+        situation
     }
 
     fn is_starting(&self, worker: &Worker) -> bool {
@@ -149,6 +171,8 @@ impl Facts<'_> {
             stage: worker.stage,
             cost: worker.marks.cost(),
             jobs: load.jobs,
+            is_outdated: worker.is_outdated,
+            is_connected: load.is_connected,
             has_lost_worker: !load.is_connected && self.absences.is_lasting(worker, self.now_ms),
             is_sealed: is_drained && is_counted,
         })
@@ -192,9 +216,8 @@ impl Facts<'_> {
 
     /// A group that asks only for costs may well have consumers elsewhere.
     fn unprotected_workers(&self) -> Option<GroupWarning> {
-        let is_pool = self.groups.iter().any(|group| {
-            group.spec.job_queue || group.spec.workload.iter().any(|it| it.replicas.is_some())
-        });
+        let is_pool =
+            self.observed.has_deployment && self.groups.iter().any(|group| group.is_pool());
         let hosts = &self.residents.busy_strays;
         if !is_pool || hosts.is_empty() {
             return None;
@@ -202,7 +225,7 @@ impl Facts<'_> {
         let named: Vec<_> = hosts.iter().take(NAMED_MAX).map(|it| format!("{it:.100}")).collect();
         let message = format!(
             "jobs run outside the Deployment {}, where a scale-down may remove busy pods first, \
-             on {}{}: give such pods the labels of its selector",
+             on {}{}: if those pods are meant to run them, give them the labels of its selector",
             self.key.name,
             named.join(", "),
             if hosts.len() > NAMED_MAX { " and others" } else { "" }
@@ -214,7 +237,8 @@ impl Facts<'_> {
         let live = || self.observed.own_pods().filter(|it| !it.is_terminating());
         let jobs = |worker: &Worker| self.residents.load(worker).jobs;
         live().find(|it| it.stage == Stage::Ready && jobs(it) == 0)?;
-        let busy = live().find(|it| it.stage == Stage::Unready && jobs(it) > 0)?;
+        let mut unready = live().filter(|pod| !pod.symptoms.awaits_worker);
+        let busy = unready.find(|it| it.stage == Stage::Unready && jobs(it) > 0)?;
         let message = format!(
             "idle pods cannot leave first, because the busy pod {} is not ready: let its \
              readiness probe pass during a job, for example with a further thread",

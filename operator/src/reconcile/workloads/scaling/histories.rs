@@ -228,6 +228,9 @@ impl World {
             waiting: WaitingJobs { startable, deliverable: startable.min(free) },
             has_progressed: false,
             is_complete,
+            is_on_trial: false,
+            cramped_pod: None,
+            pods_set_aside: 0,
             is_order_unknown: self.count(is_marked_now) > 0,
             has_starting_pod: self
                 .count(|it| it.seen.stage == Stage::Pending && it.seen.role == Role::Serving)
@@ -241,7 +244,7 @@ impl World {
             self.replicas = next.replicas;
         }
         for ModelPod { seen, jobs, .. } in &mut self.pods {
-            if has_hpa && next.hpa_obstacle.as_ref() == Some(&seen.name) {
+            if next.obstacle.as_ref() == Some(&seen.name) {
                 assert!(jobs.is_empty(), "a busy pod was deleted: {seen:?}");
                 seen.role = Role::Terminating;
             }
@@ -257,12 +260,14 @@ impl World {
     }
 
     fn check(&self, now: &Situation, replicas: usize) {
-        let Bounds { max, idle_ms, .. } = self.setup.bounds;
+        let Bounds { max, idle_ms, slots, .. } = self.setup.bounds;
         let in_role = |role| self.count(|pod| pod.seen.role == role);
         let busy = self.count(|pod| pod.seen.role != Role::Terminating && !pod.jobs.is_empty());
         assert!(replicas >= busy, "{replicas} replicas for {busy} busy pods");
         if replicas > now.replicas && now.is_complete {
-            let all = replicas + in_role(Role::Terminating) - in_role(Role::Lost);
+            let ending = self.pods.iter().filter(|pod| pod.seen.role == Role::Terminating);
+            let ending_jobs: usize = ending.map(|pod| pod.jobs.len()).sum();
+            let all = replicas + ending_jobs / slots as usize - in_role(Role::Lost);
             assert!(all <= max, "{all} pods are above the maximum");
         }
         if replicas < now.replicas {
@@ -278,7 +283,8 @@ impl World {
 fn setups() -> impl Strategy<Value = Setup> {
     let bounds =
         (0..3_usize, 1..13_usize, 0..20_i64, 1..5_u64).prop_map(|(min, max, idle_s, slots)| {
-            Bounds { min: min.min(max), max, idle_ms: idle_s * 1_000, slots, has_hpa: false }
+            let idle_ms = idle_s * 1_000;
+            Bounds { min: min.min(max), max, idle_ms, delay_ms: 0, slots, has_hpa: false }
         });
     (bounds, 1..8_i64, 1..4_i64, prop::bool::weighted(0.25)).prop_map(
         |(bounds, start_s, lag_s, jobs_block_probes)| Setup {

@@ -1,11 +1,15 @@
 //! Scales a Deployment whose groups set `spec.workload.replicas`, or decides for its KEDA.
 //!
 //! - `rule`: the decision
+//! - `rollout`: its part for a rollout whose new pods do not work
 //! - `facts`: its inputs, and the reasons not to scale
 
 mod facts;
 #[cfg(test)]
 mod histories;
+#[cfg(test)]
+mod release_histories;
+mod rollout;
 mod rule;
 
 use std::collections::BTreeSet;
@@ -91,7 +95,7 @@ impl Scaling {
         }
         if to == from.replicas {
             self.problem = None;
-            return false;
+            return self.delete_obstacle(facts, context).await;
         }
         if !facts.is_fresh || facts.now_ms < self.retry_ms {
             return false;
@@ -115,10 +119,24 @@ impl Scaling {
             replicas = replicas.max(scale.replicas);
         }
         (self.target, self.problem) = (target(facts, replicas, true), None);
-        let obstacle = self.last.hpa_obstacle.take().filter(|_| facts.now_ms >= self.retry_ms);
+        self.delete_obstacle(facts, context).await
+    }
+
+    /// Returns whether a pod has changed.
+    async fn delete_obstacle(&mut self, facts: &Facts<'_>, context: &Context) -> bool {
+        let obstacle = self.last.obstacle.take().filter(|_| facts.now_ms >= self.retry_ms);
         let (Some(pod), namespace) = (&obstacle, &facts.key.namespace) else { return false };
         match pods::delete(&context.client, namespace, pod).await {
-            Ok(()) => info!(namespace, pod, "deleted a worker whose node is lost or leaving"),
+            Ok(()) if facts.guided.is_some() => {
+                info!(namespace, pod, "deleted a worker whose node is lost or leaving");
+            }
+            Ok(()) => {
+                let note = format!("deleted the idle old pod {pod}, as a new one lacks resources");
+                info!(namespace, "{note}");
+                for group in facts.groups {
+                    context.events.about_workers(group, "Normal", "OldPodDeleted", &note).await;
+                }
+            }
             Err(problem) => {
                 warn!(namespace, pod, "{problem}, retrying");
                 self.retry_ms = facts.now_ms + RETRY_MS;

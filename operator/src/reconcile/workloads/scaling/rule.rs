@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_schedule::WaitingJobs;
 
 use super::super::plan::Stage;
+use super::rollout::{Room, replicas_for_old_pods};
 
 /// The time for which a terminating pod without a job counts against the maximum. One that ignores
 /// SIGTERM would otherwise keep jobs waiting for its whole grace period.
@@ -29,6 +30,8 @@ pub(super) struct Bounds {
     pub(super) min: usize,
     pub(super) max: usize,
     pub(super) idle_ms: i64,
+    /// The time for which a further pod must be needed.
+    pub(super) delay_ms: i64,
     /// The jobs that one pod runs at once.
     pub(super) slots: u64,
     /// Whether an HPA with these settings sets the replicas.
@@ -55,6 +58,9 @@ pub(super) struct Pod {
     pub(super) stage: Stage,
     pub(super) cost: i32,
     pub(super) jobs: u64,
+    /// Whether a rollout is to replace it.
+    pub(super) is_outdated: bool,
+    pub(super) is_connected: bool,
     /// Whether its worker was connected, and has been away for a while.
     pub(super) has_lost_worker: bool,
     /// Whether `jobs` is complete, and was counted while no broker gave the pod new ones.
@@ -72,6 +78,12 @@ pub(super) struct Situation {
     pub(super) has_progressed: bool,
     /// Whether all brokers have answered.
     pub(super) is_complete: bool,
+    /// Whether a pod must run even without jobs, to try a new template.
+    pub(super) is_on_trial: bool,
+    /// A new pod that has waited a while for resources.
+    pub(super) cramped_pod: Option<String>,
+    /// The new pods of a rollout that `pods` lacks, because none of them works.
+    pub(super) pods_set_aside: usize,
     /// Whether `pods` does not tell which would leave first: a rollout divides a scale-down among
     /// several ReplicaSets, or a cost has been lowered since they were read.
     pub(super) is_order_unknown: bool,
@@ -84,12 +96,16 @@ pub(super) struct Situation {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Decision {
     pub(super) replicas: usize,
-    /// A pod to delete, because it cannot work and an HPA at its maximum cannot replace it.
-    pub(super) hpa_obstacle: Option<String>,
+    /// A pod to delete. It cannot work and an HPA at its maximum cannot replace it, or it is idle
+    /// and holds what a rollout needs.
+    pub(super) obstacle: Option<String>,
     /// The serving pods that must get no new job, and the lowest cost once they are idle.
     pub(super) surplus: BTreeSet<String>,
     /// The last time at which each number of serving pods was needed.
     needs: BTreeMap<usize, i64>,
+    /// The time since which at least each number of serving pods has been needed without a break.
+    shortages: BTreeMap<usize, i64>,
+    room: Room,
     /// The jobs of each pod when all brokers last answered.
     jobs: BTreeMap<String, u64>,
     /// The time since which each terminating pod has had no job.
@@ -123,14 +139,19 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
         let unusable = pods_in(Role::Serving).filter(|it| it.has_lost_worker && jobs(it) == 0);
         needed = needed.saturating_add(unusable.count());
     }
-    let needed = needed.max(bounds.min).min(bounds.max);
+    let lasting = next.record_shortage(needed.min(bounds.max), now.now_ms, bounds.delay_ms);
+    let needed = needed.min(lasting.max(serving).max(1));
+    let needed = needed.max(bounds.min).max(usize::from(now.is_on_trial)).min(bounds.max);
     // Nobody has seen the pods idle while the operator or a broker was away.
     let is_blind = last.needs.is_empty() || !now.is_complete;
     let unseen = if is_blind { serving } else { usize::from(now.has_progressed) };
     next.needs.insert(needed.max(unseen), now.now_ms);
     let exiting = next.record_exits(pods_in(Role::Terminating).filter(|it| jobs(it) == 0), now);
 
-    let allowed = bounds.max.saturating_sub(busy_in(Role::Terminating));
+    // Only a whole pod's worth of jobs counts, or one long job would idle the slots beside it.
+    let ending_jobs = pods_in(Role::Terminating).map(jobs).fold(0, u64::saturating_add);
+    let ending_pods = usize::try_from(ending_jobs / bounds.slots.max(1)).unwrap_or(usize::MAX);
+    let allowed = bounds.max.saturating_sub(ending_pods.min(busy_in(Role::Terminating)));
     let serving_max = allowed.saturating_sub(busy_in(Role::Leaving));
     let mut idle_ms = bounds.idle_ms;
     if bounds.has_hpa {
@@ -143,15 +164,27 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
     if wanted > now.replicas || !now.is_complete || now.has_starting_pod {
         next.replicas = wanted.max(now.replicas);
     } else if !bounds.has_hpa {
-        next.replicas -= removable(now, &next.surplus, kept);
+        let wanted = now.replicas - removable(now, &next.surplus, kept);
+        next.replicas = replicas_for_old_pods(now, wanted);
         next.lowered_ms = (next.replicas < now.replicas).then_some(now.now_ms);
     } else if !is_blind && !is_misordered(now, &next.surplus, &last.surplus) {
         next.replicas = fewest_replicas(now, next.peak(now, HPA_PERIOD_MS));
     }
     let is_blocked = now.replicas >= bounds.max && serving < needed.min(serving_max);
     let idle = pods_in(Role::Leaving).filter(|it| now.is_complete && it.is_sealed && it.jobs == 0);
-    let obstacle = pods_in(Role::Lost).chain(idle).next().filter(|_| is_blocked);
-    next.hpa_obstacle = obstacle.map(|pod| pod.name.clone());
+    next.obstacle = None;
+    if bounds.has_hpa && is_blocked {
+        next.obstacle = pods_in(Role::Lost).chain(idle).next().map(|pod| pod.name.clone());
+    } else if next.replicas == now.replicas
+        && exiting == 0
+        && let Some(pod) = next.room.choose(now, &last.surplus)
+    {
+        next.surplus.insert(pod.name.clone());
+        if pod.is_sealed {
+            next.room.record_deletion(now.now_ms);
+            next.obstacle = Some(pod.name.clone());
+        }
+    }
     if now.is_complete {
         next.jobs = now.pods.iter().map(|pod| (pod.name.clone(), pod.jobs)).collect();
     }
@@ -163,6 +196,14 @@ impl Decision {
     fn limit_needs(&mut self, pods: usize) {
         let latest_ms = self.needs.split_off(&pods).into_values().max();
         self.needs.extend(latest_ms.map(|ms| (pods, ms)));
+    }
+
+    /// Returns the most pods that have been needed for the whole of `delay_ms`.
+    fn record_shortage(&mut self, needed: usize, now_ms: i64, delay_ms: i64) -> usize {
+        let since_ms = self.shortages.split_off(&needed).into_values().min();
+        self.shortages.insert(needed, since_ms.unwrap_or(now_ms));
+        let lasting = self.shortages.iter().rfind(|(_, since_ms)| now_ms - **since_ms >= delay_ms);
+        lasting.map_or(0, |(pods, _)| *pods)
     }
 
     /// Returns the most pods that are needed, or were within this time.
