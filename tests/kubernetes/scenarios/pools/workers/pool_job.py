@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 
-def work(name: str, seconds: float, attempt: object) -> None:
+def work(name: str, seconds: float, attempt: object, must_stop: Callable[[], bool] = bool) -> None:
     """Takes this long, or until a file has the job's name."""
 
     def note(kind: str) -> None:
@@ -18,6 +18,8 @@ def work(name: str, seconds: float, attempt: object) -> None:
     note("started")
     end = time.monotonic() + seconds
     while time.monotonic() < end and not Path(name).exists():
+        if must_stop():
+            raise InterruptedError("the job must stop")
         time.sleep(0.5)
     note("finished")
 

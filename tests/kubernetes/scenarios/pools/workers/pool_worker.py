@@ -1,6 +1,7 @@
 """A worker of the library for Python."""
 
 import os
+import sys
 
 import pool_job
 
@@ -11,7 +12,8 @@ queue = waybill.Queue(os.environ["WAYBILL_QUEUE"])
 
 @queue.job
 def work(job: waybill.Job, name: str, seconds: float) -> None:
-    pool_job.work(name, seconds, job.attempt)
+    stops = "--stoppable" in sys.argv
+    pool_job.work(name, seconds, job.attempt, lambda: stops and bool(job.stopping))
 
 
 if __name__ == "__main__":
