@@ -1,0 +1,28 @@
+# The queue and the workers of docs/kubernetes-first-job.md. It needs ../quickstart.yaml.
+apiVersion: waybill.dev/v1alpha1
+kind: JobQueue
+metadata:
+  name: greetings
+spec:
+  brokerRef: {name: main}
+  jobTimeout: 10m
+  workers:
+    concurrency: 2
+    replicas: {max: 3}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: greetings
+spec:
+  selector:
+    matchLabels: {waybill.dev/queue: greetings}
+  template:
+    metadata:
+      labels: {waybill.dev/queue: greetings}
+      # This makes even the first pod unready until its worker has connected.
+      annotations: {waybill.dev/wait-for-worker: "true"}
+    spec:
+      containers:
+        - name: worker
+          image: greetings:1
