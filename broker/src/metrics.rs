@@ -83,6 +83,10 @@ waybill_ops::metrics! {
         dead_letters: Family<ByGroup, Counter> = "rocketmq_send_to_dlq_messages";
         /// Dead letters redriven to their original topic
         redriven: Family<ByGroup, Counter> = "waybill_broker_dead_letters_redriven";
+        /// Joins that jobs have begun
+        joins_begun: Family<ByGroup, Counter> = "waybill_joins_begun";
+        /// Snoozes that were ended because of a join
+        parents_woken: Family<ByGroup, Counter> = "waybill_join_wakeups";
         /// Messages acknowledged
         acked: Counter = "waybill_broker_acks";
         /// Acknowledgements that were repeated or had a stale receipt handle
@@ -291,6 +295,8 @@ impl Metrics {
     /// Removes a deleted group's series.
     pub(crate) fn group_deleted<'a>(&self, group: &str, topics: impl Iterator<Item = &'a str>) {
         self.dead_letters.remove(&ByGroup { consumer_group: group.to_owned() });
+        self.joins_begun.remove(&ByGroup { consumer_group: group.to_owned() });
+        self.parents_woken.remove(&ByGroup { consumer_group: group.to_owned() });
         self.redriven.remove(&ByGroup { consumer_group: group.to_owned() });
         for topic in topics {
             self.forget(topic, group);
@@ -325,6 +331,15 @@ impl Metrics {
 
     pub(crate) fn redriven(&self, group: &str, count: u64) {
         self.redriven.get_or_create(&ByGroup { consumer_group: group.to_owned() }).inc_by(count);
+    }
+
+    pub(crate) fn join_begun(&self, group: &str) {
+        self.joins_begun.get_or_create(&ByGroup { consumer_group: group.to_owned() }).inc();
+    }
+
+    pub(crate) fn parents_woken(&self, group: &str, count: u64) {
+        let labels = ByGroup { consumer_group: group.to_owned() };
+        self.parents_woken.get_or_create(&labels).inc_by(count);
     }
 
     pub(crate) fn acked(&self, done: u64, without_effect: u64) {

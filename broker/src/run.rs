@@ -126,6 +126,7 @@ impl Broker {
                 self.end_last_attempts(),
                 self.expire_jobs(),
                 self.run_schedules(),
+                self.watch_joins(),
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),

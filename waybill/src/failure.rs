@@ -16,7 +16,7 @@ Exit codes:
   3   with --wait: the job has failed, was cancelled or has expired
   64  invalid configuration file
   69  no server of the right kind can be reached, or it does not answer in time
-  75  with --wait: the job has not ended within --timeout";
+  75  with --wait: the job has not ended within --timeout; `job join`: the job waits";
 
 /// How a command prints its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

@@ -80,7 +80,7 @@ pub use workers::ExpiredWorker;
 ///
 /// 1. the trial of a failing worker, the limits of a group, then the set of groups with suspects
 /// 2. ledgers, by group id and then topic id
-/// 3. the catalog writer
+/// 3. the table of joins, or the catalog writer
 /// 4. transactions
 /// 5. redrive marks
 /// 6. queue counters, by topic id and then queue

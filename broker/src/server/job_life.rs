@@ -44,7 +44,13 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
     }
     broker.record_work(command, reports.iter().map(|it| (it.delivery, SignOfWork::Report)));
     let shift_ms = broker.core().state.date_shift();
-    let answer = |effect: Result<Effect, BrokerError>| match effect {
+    let answer = |effect| answer_to(effect, shift_ms);
+    let effects = apply(broker, command, &reports).await?;
+    Ok(ok_json(&HandleAnswers { entries: effects.into_iter().map(answer).collect() }))
+}
+
+fn answer_to(effect: Result<Effect, BrokerError>, shift_ms: i64) -> HandleAnswer {
+    match effect {
         Ok(Effect::Changed { pop_time_ms, invisible_ms }) => HandleAnswer {
             invisible_time: Some(invisible_ms),
             until: Some(pop_time_ms + invisible_ms + shift_ms),
@@ -54,9 +60,7 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
         Ok(effect @ Effect::TooLate(refusal)) => rejection(&refused(&effect), Some(refusal.reason)),
         Ok(effect) => rejection(&refused(&effect), Some(StopReason::Lost)),
         Err(error) => rejection(&error, None),
-    };
-    let effects = apply(broker, command, &reports).await?;
-    Ok(ok_json(&HandleAnswers { entries: effects.into_iter().map(answer).collect() }))
+    }
 }
 
 fn rejection(error: &BrokerError, stop: Option<StopReason>) -> HandleAnswer {
@@ -75,6 +79,17 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
         None | Some(Effect::Changed { .. } | Effect::Ended | Effect::Repeat) => Ok(ok()),
         Some(effect) => Err(refused(&effect)),
     }
+}
+
+/// Applies one report of a request whose header names group and topic.
+pub(super) async fn report_one(
+    broker: &Broker,
+    command: &Command,
+    report: WorkerReport,
+) -> HandleAnswer {
+    let effects = apply(broker, command, &[report]).await;
+    let effect = effects.and_then(|mut effects| effects.pop().unwrap_or(Ok(Effect::Unknown)));
+    answer_to(effect, broker.core().state.date_shift())
 }
 
 async fn apply(

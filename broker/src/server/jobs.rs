@@ -6,6 +6,7 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 
 use super::admin::redrive::redrive_jobs;
+use super::joins::with_children;
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
 use crate::core::{JobSelector, MessageSelector};
@@ -29,7 +30,9 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
     };
     let (group, topic) = names(command)?;
     let dry_run = canonical(command.code) == own::PREVIEW_CANCEL;
-    let jobs = broker.core().manage.cancel_job(group, topic, selector, dry_run).await?;
+    let core = broker.core();
+    let jobs =
+        with_children(broker, core.manage.cancel_job(group, topic, selector, dry_run)).await?;
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
 }
 
@@ -56,7 +59,9 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
     let page = match action {
         JobAction::Retry => core.manage.retry_jobs(group, topic, &filter).await?,
         JobAction::Run => core.manage.run_jobs(group, topic, &filter).await?,
-        JobAction::Cancel => core.manage.cancel_jobs(group, topic, &filter).await?,
+        JobAction::Cancel => {
+            with_children(broker, core.manage.cancel_jobs(group, topic, &filter)).await?
+        }
         JobAction::Redrive => {
             let page = redrive_jobs(broker, (group, topic), filter).await?;
             return Ok(ok().with_json(&page));

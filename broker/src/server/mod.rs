@@ -11,6 +11,7 @@ mod job_life;
 mod job_memory;
 mod job_queues;
 mod jobs;
+mod joins;
 mod leases;
 mod listener;
 mod lite;
@@ -191,6 +192,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
         NOTE_ERROR => job_life::note_error(broker, command).await,
         REPORT_JOBS => job_life::report(broker, command).await,
+        JOIN_CHILDREN => joins::join(broker, command).await,
+        SHARE_JOINS => joins::share(broker, command).await,
         JOB_STATUS => inspect::with_cost(job_life::status(broker, peer, command)).await,
         LIST_JOBS => inspect::with_cost(job_life::list(broker, command)).await,
         LITE_SUBSCRIPTION_CTL => lite::subscribe(broker, peer, command).await,

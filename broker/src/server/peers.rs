@@ -36,23 +36,35 @@ fn sources(config: &BrokerConfig) -> BTreeSet<String> {
 
 /// Returns the responses of the other brokers, and whether all have responded.
 pub(super) async fn ask<B: JsonBody>(broker: &Broker, request: &Command) -> (Vec<B>, bool) {
+    let read =
+        |answer: &Command| if answer.code == response::SUCCESS { answer.json().ok() } else { None };
+    ask_with(broker, request, TIMEOUT, read).await
+}
+
+/// Like [`ask`]. A broker has responded if `read` accepts its response.
+pub(super) async fn ask_with<B>(
+    broker: &Broker,
+    request: &Command,
+    timeout: Duration,
+    read: impl Fn(&Command) -> Option<B>,
+) -> (Vec<B>, bool) {
     let (mut answers, mut answered, mut tried) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut list = current(broker, None).await;
     // After a failure, the log may have moved to another address.
     for is_last in [false, true] {
         let mut open: Vec<_> = list.brokers.clone().into_iter().collect();
         open.retain(|peer| !answered.contains(&peer.0) && tried.insert(peer.clone()));
-        let calls = open.iter().map(|(_, at)| broker.cluster.call(at, request.clone(), TIMEOUT));
+        let calls = open.iter().map(|(_, at)| broker.cluster.call(at, request.clone(), timeout));
         let mut may_have_moved = false;
         for ((name, _), result) in open.iter().zip(join_all(calls).await) {
             match result {
-                Ok(answer) if answer.code == response::SUCCESS => {
-                    if let Ok(body) = answer.json() {
+                Ok(answer) => {
+                    if let Some(body) = read(&answer) {
                         answers.push(body);
                         answered.insert(name.clone());
                     }
+                    may_have_moved |= answer.code == response::SERVICE_NOT_AVAILABLE;
                 }
-                Ok(answer) => may_have_moved |= answer.code == response::SERVICE_NOT_AVAILABLE,
                 Err(_) => may_have_moved = true,
             }
         }

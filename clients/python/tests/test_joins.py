@@ -4,28 +4,32 @@ import asyncio
 import json
 import os
 import runpy
-import time
 from datetime import datetime, timezone
 
 import app
 import pytest
 import waybill
-from harness import LIMIT_S, ROOT, ports, servers
+from harness import LIMIT_S, ROOT, command, servers
 from harness.waiting import until
 from support import APP, Cluster, Site, echo_on, reaches
 
 
 def progress_of(parent, queue):
-    """The text lasts only as long as the snooze."""
-    return until("the parent snoozes", lambda: queue.drain() and parent.status().progress_text)
+    queue.drain()
+    return parent.status().progress_text
 
 
-def age(site, run, minutes):
-    """Makes the join `a` of the one ready job older."""
-    checkpoint = json.loads(site.job(run.id)["checkpoint"])
-    checkpoint["$waybill"]["joins"]["a"]["savedAt"] = (time.time() - 60 * minutes) * 1e3
-    site.call("groups/q/retry", {"id": run.id})
-    site.set_checkpoint(checkpoint)
+def lease(site, path, fields, handle):
+    status, body = servers.fetch(site.endpoint, f"/v1/leases/{handle}/{path}", json.dumps(fields))
+    return status, json.loads(body)
+
+
+def receive(site):
+    return site.call("groups/q/receive", {"waitMs": 20_000})["messages"][0]["receiptHandle"]
+
+
+def results(runs):
+    return [run.result() for run in runs]
 
 
 def test_children_of_children_with_one_slot(site):
@@ -110,31 +114,165 @@ def test_a_parent_that_died_in_mid_send_sends_the_rest(site, monkeypatch):
     assert run.result() == sum(range(300)) and len(site.notes()) == 300
 
 
-def test_a_parent_looks_less_often_while_no_child_has_begun(site):
+def test_waiting_parents_start_twice_and_say_what_they_wait_for(stack, tmp_path):
+    site, starts = Cluster(stack, tmp_path, brokers=3), []
+    queue, child = site.queue(), echo_on(children := site.queue("children"))
+
+    @queue.job
+    def parent(job, number):
+        starts.append(number)
+        return results(job.gather("a", [child.call(number), child.call(-number)]))
+
+    runs = [parent.send(number) for number in range(9)]
+    site.work(queue)
+    until("all wait", lambda: site.counts()["retrying"] == 9)
+    job = site.job(runs[0].id)
+    assert job["waitsFor"] == [{"name": "a", "queue": "children", "count": 2, "ended": 0}]
+    assert (job["reason"]["reason"], job["reason"]["needsWorker"]) == ("children", False)
+    assert job["progress"]["text"] == "0 of 2" and not {"nextAt", "checkpoint"} & set(job)
+    assert "the children of a join" in site.admin("queue describe q")
+    site.work(children, 4)
+    assert results(runs) == [[number, -number] for number in range(9)]
+    assert sorted(starts) == sorted([*range(9)] * 2)
+
+
+@pytest.mark.parametrize("later", [[], [7, 8, 9]])
+def test_a_join_is_read_from_its_record_whatever_a_later_run_passes(site, later):
+    queue, passed = site.queue(), iter([[1, 2], later])
+
+    @queue.job
+    def child(job, number: int) -> set[int]:
+        return {number}
+
+    @queue.job
+    def parent(job):
+        return set.union(*results(job.gather("a", map(child.call, next(passed))))) == {1, 2}
+
+    run = parent.send()
+    site.work(queue)
+    assert run.result() is True and site.counts()["succeeded"] == 3
+
+
+def test_a_full_queue_gets_the_rest_of_the_first_calls(site):
+    queue, runs = site.queue(), []
+    child = echo_on(children := site.queue("children", max_unfinished=1))
+
+    @queue.job
+    def parent(job):
+        runs.append(job)
+        return sum(results(job.gather("a", map(child.call, range(600 if len(runs) == 1 else 1)))))
+
+    run = parent.send()
+    assert "has reached its bound" in progress_of(run, queue)
+    site.work(queue)
+    site.work(children, 50)
+    assert run.result() == sum(range(600))
+
+
+def test_joins_use_no_part_of_the_checkpoint(site):
+    echo = echo_on(queue := site.queue())
+
+    @queue.job
+    def parent(job):
+        job.save("x" * 8000)
+        return [job.gather(f"{step:064}", [echo.call(step)])[0].result() for step in range(5)]
+
+    run = parent.send()
+    queue.drain()
+    assert run.result(0) == [*range(5)]
+
+
+@pytest.mark.parametrize(
+    "fault, cause",
+    [("key", "could never end"), ("ancestor", "could never end"), ("name", "two joins")],
+)
+def test_a_join_that_cannot_work_fails_its_parent(site, fault, cause):
+    echo = echo_on(queue := site.queue(ordered=True))
+
+    @queue.job
+    def parent(job, fault):
+        if fault == "ancestor":
+            job.gather("a", [parent.call("key")])[0].result()
+        job.gather("a", [echo.options(order_key="k" if fault == "key" else None).call(1)])
+        job.gather("a", [echo.call(2)])
+
+    run = parent.options(order_key="k").send(fault)
+    queue.drain()
+    assert cause in reaches(run, "failed").error
+
+
+def test_children_can_have_another_endpoint(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    # The library cannot know that it is the same server.
+    endpoint = site.endpoint.replace("127.0.0.1", "localhost")
+    child = echo_on(away := waybill.Queue("away", client=waybill.Client(endpoint)))
+    queue = site.queue()
+    run = queue.job(name="a")(
+        lambda job: job.gather("a", [child.call(1), child.call(2)])[1].result()
+    ).send()
+    site.work(queue)
+    reaches(run, "snoozed")
+    assert "waitsFor" not in site.job(run.id)
+    site.work(away)
+    assert run.result(LIMIT_S) == 2
+
+
+def test_plain_calls_are_checked_before_any_child_is_sent(site):
+    echo_on(site.queue()).send(0)
+    handle, good = receive(site), {"body": {"a": 1}}
+    for path, fields, status in [
+        ("nack", {"until": {"children": ["a"]}}, 400),
+        ("nack", {"until": {"signal": "a"}}, 400),
+        ("joins/a%20b", {}, 400),
+        ("joins/a", {"children": [good, {"body": "x", "messageId": "own"}]}, 400),
+        ("joins/a", {"children": [good, {"body": "x", "messageGroup": "k"}]}, 400),
+        ("joins/a", {"children": [good], "queue": "misspelt"}, 404),
+        ("joins/a", {"children": [good], "count": 2_000_000}, 400),
+        ("joins/a", {"children": [good], "count": 2}, 200),
+        ("nack", {"until": {"children": ["a"]}}, 400),
+    ]:
+        assert lease(site, path, fields, handle)[0] == status, (path, fields)
+    assert not site.counts()["waiting"]
+    rest = {"children": [good], "count": 2, "first": 1}
+    assert lease(site, "joins/a", rest, handle)[1]["state"] == "waiting"
+    assert lease(site, "nack", {"until": {"children": ["a"]}, "delayMs": 1}, handle)[0] == 200
+    assert lease(site, "joins/a", {}, handle)[0] == 409
+    until("the wait times out", lambda: site.counts()["waiting"] == 3)
+
+
+def test_a_shell_script_joins_with_curl(site):
+    assert command.run(ROOT / "examples/http/join.sh", env=site.variables) == "3\n"
+
+
+def test_a_program_joins_with_the_command(site):
+    site.queue().job(name="unused")(lambda job: None).send().cancel()
+    script = """
+        [ "$WAYBILL_TAG" = count ] && exec wc -w
+        echo run >> starts
+        counts=$(tr , '\\n' | "$0" job join parts --tag count) || exit
+        printf %s "$counts"
+    """
+    words = [command.WAYBILL, "work", "--queue", "q", "--result", "--"]
+    words += ["sh", "-c", script, command.WAYBILL]
+    with command.running(*words, cwd=site.folder, env=site.variables):
+        id = site.send("total", "one two,three")
+        until("the parent ends", lambda: site.job(id)["state"] == "succeeded")
+    assert (site.job(id)["result"], site.job(id)["attempts"]) == ("2\n1", 1)
+    assert (site.folder / "starts").read_text() == "run\n" * 2
+
+
+def test_a_join_of_an_older_library_goes_on_and_is_cancelled(site):
     queue, child = site.queue(), echo_on(site.queue("children"))
-    run = queue.job(name="parent")(lambda job: job.gather("a", [child.call(1)] * 2)).send()
-    join = {"queue": "children", "count": 2, "hash": "js:0", "sent": 0, "ended": 0}
-    site.set_checkpoint({"$waybill": {"joins": {"a": join | {"since": (time.time() - 200) * 1e3}}}})
-    before = time.time()
-    queue.drain()
-    assert site.job(run.id)["nextAt"] / 1000 > before + 50
-    child.get(f"{run.id}/a/1").cancel()
-    queue.drain()
-    assert site.job(run.id)["nextAt"] / 1000 < time.time() + 40
-
-
-def test_a_parent_shows_why_it_cannot_send(stack, tmp_path):
-    queue = Cluster(stack, tmp_path).queue()
-    child = echo_on(waybill.Queue("away", client=waybill.Client(ports.address())))
-    run = queue.job(name="parent")(lambda job: job.gather("a", [child.call(1)])).send()
-    assert progress_of(run, queue).startswith("0 of 1; cannot connect")
-
-
-def test_changed_calls_fail_the_parent(site):
-    echo, values = echo_on(queue := site.queue()), iter(range(100))
-    run = queue.job(name="parent")(lambda job: job.gather("a", [echo.call(next(values))])).send()
-    queue.drain()
-    assert "have changed" in reaches(run, "failed").error
+    run = queue.job(name="root")(lambda job: job.gather("a", [])).options(id="root").send()
+    other = child.options(id="root/a/1").send(0)
+    own = {"messageId": "root/a/0", "body": "{}", "properties": {"waybill-parent": "q/root"}}
+    servers.fetch(site.endpoint, "/v1/topics/children/messages", json.dumps(own))
+    join = {"queue": "children", "count": 2, "hash": "js:0", "sent": 2, "ended": 0, "since": 2e12}
+    site.set_checkpoint({"$waybill": {"joins": {"a": join}}})
+    assert progress_of(run, queue) == "0 of 2"
+    run.cancel()
+    reaches(child.get("root/a/0"), "cancelled")
+    assert other.status().state == "waiting", "it does not name this parent"
 
 
 def test_a_parent_in_an_ordered_queue_does_not_block_its_children(site):
@@ -155,13 +293,11 @@ def test_a_cancel_reaches_all_descendants(site, by_library):
         run.cancel()
     else:
         site.act("cancel", run.id)
-        queue.drain()
-    assert middle.get(f"{run.id}/a/0").status().state == "cancelled"
-    assert leaf.get(f"{run.id}/a/0/b/0").status().state == "cancelled"
+    reaches(middle.get(f"{run.id}/a/0"), "cancelled")
+    reaches(leaf.get(f"{run.id}/a/0/b/0"), "cancelled")
 
 
-def test_a_cancel_by_command_stops_a_running_child(site, monkeypatch):
-    monkeypatch.setattr("waybill._attempt.PARENT_CHECK_S", 0.05)
+def test_a_cancel_by_command_stops_a_running_child(site):
     queue, begun = site.queue(), []
 
     @queue.job
@@ -177,9 +313,10 @@ def test_a_cancel_by_command_stops_a_running_child(site, monkeypatch):
     reaches(child.get(begun[0].id), "cancelled")
 
 
-@pytest.mark.parametrize("was_watching", [True, False])
-def test_a_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watching):
-    site, begun = Cluster(stack, tmp_path), []
+def test_a_join_outlasts_a_flood(stack, tmp_path):
+    limits = {"logBytesMax": 4 << 20, "mappedFileSizeCommitLog": 1 << 20, "maxMessageSize": 1 << 19}
+    banner = stack.enter_context(servers.standalone(tmp_path, broker=limits))
+    site, begun = Site(stack, tmp_path, banner["endpoint"]), []
     parents, children = site.queue(), site.queue("children")
     last = echo_on(later := site.queue("later"))
 
@@ -191,29 +328,36 @@ def test_a_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watchi
     @parents.job
     def parent(job):
         parts = job.gather("a", map(child.call, "xy"))
-        job.gather("b", [last.call(1)])
-        return [part.result()[-1] for part in parts]
+        return [part.result()[-1] for part in parts + job.gather("b", [last.call("z")])]
+
+    def is_dropped():
+        flood = json.dumps({"body": os.urandom(100_000).hex()})
+        servers.fetch(site.endpoint, "/v1/topics/flood/messages", flood)
+        path = f"/v1/topics/children/groups/children/jobs/{run.id}%2Fa%2F1"
+        return servers.fetch(site.endpoint, path)[0] == 404
 
     run = parent.send()
-    parents.drain()
-    children.drain()
-    if was_watching:
-        age(site, run, 60)
-        parents.drain()
-        assert site.call("groups/q/run", {"tag": "waybill.ends"})["jobs"] == 2
-        until("they snooze", lambda: parents.drain() and not site.counts()["scheduled"])
-    site.admin("topic purge children --yes")
-    site.admin("topic purge %RESULT%children --yes")
-    if not was_watching:
-        parents.drain()
-        assert "the ends of 2 children" in reaches(run, "failed").error and not children.drain()
-        site.act("redrive", run.id)
-    for queue in (parents, children, parents, later, parents):
+    for queue in (parents, children, parents):
         queue.drain()
-    assert run.result(0) == ["x", "y"] and len(begun) == (2 if was_watching else 4)
-    site.call("groups/q/retry", {"all": True})
-    parents.drain()
-    assert {state for state, count in site.counts().items() if count} == {"succeeded"}
+    until("retention drops the result", is_dropped, every_s=0.03)
+    site.work(later)
+    site.work(parents)
+    assert run.result(LIMIT_S) == ["x", "y", "z"] and sorted(begun) == ["x", "y"]
+
+
+def test_a_purged_child_fails_its_parent_whose_redrive_sends_it_again(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    child, queue = echo_on(children := site.queue("children")), site.queue()
+    run = queue.job(name="a")(lambda job: job.gather("a", [child.call(1)])[0].result()).send()
+    queue.drain()
+    site.admin("topic purge children --yes")
+    site.act("retry", run.id)  # The broker would take up to a minute to notice.
+    site.work(queue)
+    assert "the ends of 1 children" in reaches(run, "failed").error
+    site.act("redrive", run.id)
+    site.work(children)
+    reaches(run, "succeeded")
+    assert run.result(0) == 1
 
 
 def test_nested_joins_end_in_a_full_queue(site):
@@ -288,17 +432,13 @@ def test_joins_outlast_a_scale_down(stack, tmp_path):
         return not json.loads(call(broker.address, count_left, {}, b"", LIMIT_S).body)["topics"]
 
     runs = [parent.send() for _ in range(30)]
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("waybill._join.SAVE_EVERY_MS", 0)
-        site.work(queue, 4)
-        until(
-            "all have saved",
-            lambda: all('"saved":' in site.job(it.id).get("checkpoint", "") for it in runs),
-        )
-        for broker in leaving:
-            call(broker.address, update_config, {}, b"brokerPermission=4", LIMIT_S)
-        for broker in leaving:
-            until("the broker is empty", lambda broker=broker: is_drained(broker))
+    site.work(queue, 4)
+    for run in runs:
+        until("two children end", lambda run=run: run.status().progress_text == "2 of 3")
+    for broker in leaving:
+        call(broker.address, update_config, {}, b"brokerPermission=4", LIMIT_S)
+    for broker in leaving:
+        until("the broker is empty", lambda broker=broker: is_drained(broker))
     for server in (site.sidecar, *leaving):
         server.kill()
     stack.callback(servers.sidecar(tmp_path / "after", staying.address, site.endpoint).kill)

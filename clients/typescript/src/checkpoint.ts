@@ -1,24 +1,21 @@
 // A stored checkpoint has the job's own value, and in an envelope the library's state.
 import { decode, encodeAgain, isObject } from "./json.js";
 
-/** The state of one join. `sent` and `ended` count children from the front. */
-export interface Join {
+/** A join that no server keeps. `sent` counts from the front; `hash` and `ended` are for 0.4.0. */
+export interface DistantJoin {
   queue: string;
   count: number;
   hash: string;
   sent: number;
   ended: number;
   since: number;
-  /** The number of jobs with copies of ends, and the time up to which they have all. */
-  saved?: number;
-  savedAt?: number;
   /** The parent has failed for lost children, so its redrive sends them again. */
   resend?: boolean;
 }
 
 export interface Checkpoint {
   value: unknown;
-  state: { unknownSince?: number; joins?: Record<string, Join> };
+  state: { unknownSince?: number; joins?: Record<string, DistantJoin> };
 }
 
 export function readCheckpoint(text: string | undefined): Checkpoint {

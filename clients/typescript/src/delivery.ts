@@ -1,18 +1,18 @@
 import type { Call } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
 import { runningJob } from "./depth.js";
+import { Polling } from "./distant-join.js";
 import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
 import { describeError, isFinal, meaningOf } from "./failure.js";
 import { type Hook, type Starts, surround } from "./hooks.js";
 import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
-import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
+import { joinChildren, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
 import type { ProgressBox } from "./progress-box.js";
 import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
-import { Run } from "./run.js";
 import { ENDS_TAG, keepEnds } from "./saved-ends.js";
 import { declare, type Declared, OLD_TICK_TAG, TICK_PROPERTY } from "./schedule.js";
 import { UnknownArguments } from "./schema.js";
@@ -23,7 +23,7 @@ import type { Keeper } from "./worker/keeper.js";
 
 const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
-const PARENT_CHECK_MS = 5000;
+const AWAITED_MAX = 256;
 const PROGRESS_INTERVAL_MS = 250;
 
 /** What the code has defined for a queue. */
@@ -60,12 +60,14 @@ export class Delivery extends Job {
   readonly #controller = new AbortController();
   #target?: JobFunction<never, unknown>;
   #stopped?: Stopped;
-  #waiting?: Waiting;
+  /** The names of the joins that have unfinished children. */
+  #awaited?: Set<string>;
+  #polling?: Polling;
   #saves?: Promise<unknown>;
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
   #progressBox?: ProgressBox;
-  #parentCheck?: NodeJS.Timeout;
+  #joinShapes?: Map<string, string>;
   #openJoins = 0;
   #isForNewerCode = false;
   #isReporting = false;
@@ -120,11 +122,6 @@ export class Delivery extends Job {
 
     let outcome: Outcome | undefined;
     try {
-      const parent = parentOf(this.#message);
-      if (parent) {
-        await this.#followCancel(...parent);
-        this.#watchParent(...parent);
-      }
       if (this.#stopped) throw this.#stopped;
       const result = await traced(this.#queue.name, this.#message, () =>
         runningJob.run(this.#message, () => this.#execute(target)),
@@ -135,16 +132,21 @@ export class Delivery extends Job {
         return this.#leaveToOthers(`no handler that knows all arguments (${error.message})`);
       }
       outcome = this.#outcomeOf(error);
-      if (outcome?.[1].error !== undefined && !this.#waiting) this.failure = { thrown: error };
+      if (outcome?.[1].error !== undefined && !this.#awaited && !this.#polling) {
+        this.failure = { thrown: error };
+      }
     } finally {
       this.#hasEnded = true;
       this.#progressBox?.close();
-      clearTimeout(this.#parentCheck);
     }
     // `Promise.all` of two joins rejects while the second is still sending.
     if (this.#joins) await this.#joins;
     if (this.#saves) await this.#saves;
-    return this.#waiting ? this.#outcomeOf(this.#waiting) : outcome;
+    if (!this.#awaited && !this.#polling) return outcome;
+    if (this.#stopped) return outcomeOfStop(this.#stopped);
+    const { delayMs, progress } = this.#polling ?? {};
+    const until = this.#awaited && { children: [...this.#awaited].slice(0, AWAITED_MAX) };
+    return ["nack", { count: false, until, delayMs, progress }];
   }
 
   async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
@@ -209,13 +211,21 @@ export class Delivery extends Job {
     name: string,
     calls: readonly Call[],
   ): Promise<PromiseSettledResult<unknown>[]> {
-    const store = () => this.#store().then(() => this.signal.throwIfAborted());
-    const parent = { queue: this.#queue, message: this.#message, state: this.#stored.state, store };
+    const parent = {
+      queue: this.#queue,
+      message: this.#message,
+      signal: this.signal,
+      joins: (this.#joinShapes ??= new Map<string, string>()),
+      state: this.#stored.state,
+      store: () => this.#store().then(() => this.signal.throwIfAborted()),
+      stop: (reason: Stopped["reason"]) => this.stop(reason),
+    };
     this.#openJoins++;
     const outcomes = joinChildren(parent, name, calls).finally(() => this.#openJoins--);
     // JavaScript's `catch` takes everything, so the snooze must not depend on the handler.
     const noted = outcomes.catch((error: unknown) => {
-      if (error instanceof Waiting) this.#waiting ??= error;
+      if (error instanceof Waiting) (this.#awaited ??= new Set()).add(error.join);
+      if (error instanceof Polling) this.#polling = error;
     });
     this.#joins = Promise.all([this.#joins, noted]);
     return outcomes;
@@ -224,22 +234,8 @@ export class Delivery extends Job {
   #outcomeOf(thrown: unknown): Outcome | undefined {
     if (this.#stopped) return outcomeOfStop(this.#stopped);
     const meaning = meaningOf(thrown);
-    if (meaning instanceof Snooze) {
-      const snooze = { count: false, delayMs: meaning.delayMs };
-      if (!(meaning instanceof Waiting)) return ["nack", snooze];
-      return [
-        "nack",
-        { ...snooze, checkpoint: writeCheckpoint(this.#stored), progress: meaning.progress },
-      ];
-    }
+    if (meaning instanceof Snooze) return ["nack", { count: false, delayMs: meaning.delayMs }];
     const error = describeError(thrown);
-    if (meaning instanceof LostEnds) {
-      meaning.join.resend = true;
-      const checkpoint = writeCheckpoint(this.#stored);
-      // Another join of this job may yet turn the outcome into a snooze.
-      delete meaning.join.resend;
-      return ["nack", { error, retry: false, checkpoint }];
-    }
     if (meaning instanceof RetryAfter) return ["nack", { error, delayMs: meaning.delayMs }];
     return ["nack", { error, retry: !isFinal(meaning) }];
   }
@@ -273,20 +269,6 @@ export class Delivery extends Job {
       await pause(PROGRESS_INTERVAL_MS);
     }
     this.#isReporting = false;
-  }
-
-  /** A parent that is cancelled by a command never runs again, so it cannot tell its children. */
-  async #followCancel(queue: string, id: string): Promise<void> {
-    if (!(await isCancelled(this.#queue.neighbour(queue), id))) return;
-    await new Run(this.#queue, this.id).cancel();
-    this.stop("cancelled");
-  }
-
-  #watchParent(queue: string, id: string): void {
-    if (this.#hasEnded || this.#stopped) return;
-    const again = () => this.#watchParent(queue, id);
-    const check = () => void this.#followCancel(queue, id).then(again, again);
-    this.#parentCheck = setTimeout(check, PARENT_CHECK_MS).unref();
   }
 
   /** Lets the server send the jobs that a tick of 0.4.0 still stands for. */
@@ -326,10 +308,4 @@ export class Delivery extends Job {
 export function outcomeOfStop({ reason, message }: Stopped): Outcome | undefined {
   if (reason === "shutdown") return undefined;
   return ["nack", reason === "cancelled" ? {} : { error: message }];
-}
-
-/** Asks once, and takes a job that it cannot read for not cancelled. */
-async function isCancelled(queue: RemoteQueue, id: string): Promise<boolean> {
-  const job = await queue.statuses.add(id, 0).catch(() => undefined);
-  return job?.state === "cancelled";
 }

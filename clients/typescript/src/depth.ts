@@ -7,11 +7,9 @@ const DEPTH_MAX = 8;
 
 export const runningJob = new AsyncLocalStorage<wire.Received>();
 
-/** Adds the depth to the properties of a job that `sender` sends. */
-export function withDepth(
-  properties: wire.Properties | undefined,
-  sender = runningJob.getStore(),
-): wire.Properties | undefined {
+/** Adds the depth to the properties of a job that the running job sends. */
+export function withDepth(properties: wire.Properties | undefined): wire.Properties | undefined {
+  const sender = runningJob.getStore();
   if (!sender) return properties;
   const depth = Number(sender.properties[DEPTH]?.match(/^\d+$/)?.[0] ?? 0);
   return { ...properties, [DEPTH]: String(Math.min(depth + 1, DEPTH_MAX)) };

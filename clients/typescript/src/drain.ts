@@ -12,6 +12,9 @@ const SKIPS_MAX = 100;
 /** The server takes a moment to deliver a job whose delay was skipped. */
 const DUE_WAIT_MS = 2000;
 
+/** They outlast one drain, as their children may have another queue. */
+const waitingParents = new WeakMap<RemoteQueue, Set<string>>();
+
 /** The options of `drain`. */
 export interface DrainOptions {
   /** The first failed attempt ends the drain, which throws what the job has thrown. */
@@ -31,8 +34,9 @@ export async function drain(
   const reports = newReports(connection);
   const source = { queue, definitions, reports, isTest: true };
   const jobs = new Set<string>();
-  const parents = new Set<string>();
-  let mayHaveJoined = false;
+  const parents = waitingParents.get(queue) ?? new Set<string>();
+  waitingParents.set(queue, parents);
+  let mayHaveJoined = true;
   let skips = 0;
   let dueJobs = 0;
   for (;;) {
@@ -46,13 +50,13 @@ export async function drain(
       if (outcome) await settle(queue, reports, message, outcome);
       if (options.throwErrors && delivery.failure) throw delivery.failure.thrown;
       jobs.add(message.messageId);
-      // Only a waiting parent has a fraction in its outcome.
-      if (outcome?.[1].progress?.fraction !== undefined) parents.add(message.messageId);
+      if (outcome?.[1].until) parents.add(message.messageId);
       else {
         parents.delete(message.messageId);
         mayHaveJoined = true;
       }
     } else if (mayHaveJoined && parents.size > 0) {
+      // The server wakes a parent just after the end of its last child, which may be too late here.
       for (const id of parents) {
         await connection.repeat(() => connection.request(`${queue.path}/retry`, { id }));
       }

@@ -89,8 +89,8 @@ export class Stopped extends Error {
   }
 }
 
-/** The HTTP status of each rejection that a server has sent. */
-const statuses = new WeakMap<Rejected, number>();
+/** What the server has sent for each rejection. */
+const failures = new WeakMap<Rejected, wire.Failure>();
 
 export function fromFailure(failure: wire.Failure): WaybillError {
   const { code, status, reason, message, retryable } = failure;
@@ -98,7 +98,7 @@ export function fromFailure(failure: wire.Failure): WaybillError {
   // An older server rejects the fields that it lacks, and only newer ones state a status.
   if (status === undefined) return serverTooOld();
   const rejected = new Rejected(code, message);
-  statuses.set(rejected, status);
+  failures.set(rejected, failure);
   return rejected;
 }
 
@@ -140,5 +140,11 @@ export function isQueueMissing(error: unknown): boolean {
 }
 
 export function hasStatus(error: unknown, ...wanted: number[]): error is Rejected {
-  return error instanceof Rejected && wanted.includes(statuses.get(error) ?? 0);
+  return error instanceof Rejected && wanted.includes(failures.get(error)?.status ?? 0);
+}
+
+/** Returns why a job has lost its lease, if the server has rejected a call for that. */
+export function stopOf(error: unknown): Stopped["reason"] | undefined {
+  if (!hasStatus(error, 409)) return undefined;
+  return (failures.get(error)?.reason as Stopped["reason"] | undefined) ?? "lost";
 }

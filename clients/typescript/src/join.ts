@@ -1,258 +1,135 @@
-// Fan-out and join. Nothing is counted down: the parent reads the states of its children.
+// Fan-out and join. The server keeps the join, sends the children and wakes their parent.
 import { BATCH_ENTRIES } from "./batcher.js";
 import type { Call } from "./call.js";
-import type { Checkpoint, Join } from "./checkpoint.js";
-import { withDepth } from "./depth.js";
-import { Fail, Snooze, Unavailable } from "./errors.js";
-import { type Hook, type Send, surroundSend } from "./hooks.js";
+import { areDistant, pollChildren, type PollingParent } from "./distant-join.js";
+import { Fail, hasCode, Snooze, stopOf, type Stopped } from "./errors.js";
+import { surroundSend } from "./hooks.js";
 import { childId, digest } from "./message.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { resultOf } from "./result.js";
 import { Run } from "./run.js";
-import { type ChildEnds, SavedEnds } from "./saved-ends.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
 
-const PARENT = "waybill-parent";
-const CHILDREN_AT_ONCE = 256;
-const SAVE_EVERY_MS = 600_000;
+/** The size after which a request gets no further child. */
+const REQUEST_CHARACTERS = 512 << 10;
 
-export interface Parent {
-  queue: RemoteQueue;
-  message: wire.Received;
-  state: Checkpoint["state"];
-  /** Stores the state, and throws if the parent must stop. */
-  store(): Promise<void>;
+export interface Parent extends PollingParent {
+  signal: AbortSignal;
+  /** A digest of the calls of each join in this run, by its name. */
+  joins: Map<string, string>;
+  stop(reason: Stopped["reason"]): void;
 }
 
 /** The snooze of a parent with unfinished children. */
 export class Waiting extends Snooze {
-  readonly progress: wire.Progress;
-
-  constructor({ since, count }: Join, ended: number, { isQueued = false, problem = "" }) {
-    // Snoozed jobs go first, so parents that return often would crowd out queued children.
-    super(Math.min(Math.max((Date.now() - since) / (isQueued ? 1 : 10), 1000), 60_000));
-    this.progress = {
-      fraction: ended / count,
-      text: `${ended} of ${count}${problem && `: ${problem}`}`,
-    };
+  constructor(readonly join: string) {
+    super(0);
+    this.message = `the job runs again when the children of ${join} have ended; let this error pass`;
   }
 }
 
-/** The failure of a parent whose children are gone. Only a person knows if they may run again. */
-export class LostEnds extends Fail {
-  constructor(
-    readonly join: Join,
-    ids: string[],
-  ) {
-    super(
-      `the ends of ${ids.length} children such as ${ids[0]} are purged or past their retention; ` +
-        "redrive this job to send those children again",
-    );
-  }
-}
-
-/** Sends the unsent children. Returns all outcomes, or throws `Waiting` or `LostEnds`. */
+/** Begins a join unless it has begun. Returns all outcomes, or throws `Waiting` or `Fail`. */
 export async function joinChildren(
   parent: Parent,
   name: string,
   calls: readonly Call[],
 ): Promise<PromiseSettledResult<unknown>[]> {
-  return new Children(parent, name, calls).join();
+  const children = await new Join(parent, name, calls).children();
+  return Promise.allSettled(
+    children.map((child) => new Promise((resolve) => resolve(resultOf(child.messageId, child)))),
+  );
 }
 
-/** Returns the parent that a message names, as its queue and its id. */
-export function parentOf(message: wire.Received): [string, string] | undefined {
-  const [, queue, id] = message.properties[PARENT]?.match(/^([\w-]+)\/(.+)$/) ?? [];
-  return queue && id ? [queue, id] : undefined;
-}
-
-function recordJoin({ state }: Parent, name: string, queue: string, calls: readonly Call[]): Join {
-  if (calls.some((call) => call.target.queue.name !== queue)) {
-    throw new Fail(`the join ${name} has calls of several queues; use one gather for each queue`);
-  }
-  const count = calls.length;
-  const digests = calls.map(({ message }) => digest(message.tag + message.body));
-  const hash = `js:${digest(digests.join())}`;
-  const stored = new Map(Object.entries(state.joins ?? {})).get(name);
-  const join = stored ?? { queue, count, hash, sent: 0, ended: 0, since: Date.now() };
-  if (
-    join.queue !== queue ||
-    join.count !== count ||
-    (join.hash.startsWith("js:") && join.hash !== hash)
-  ) {
-    throw new Fail(`the calls of the join ${name} have changed; make the same calls in every run`);
-  }
-  state.joins = { ...state.joins, [name]: join };
-  return join;
-}
-
-/** Returns whether no broker has a child, or only its success without the result. */
-function isLost(end: wire.Job | undefined): boolean {
-  return !end || (end.state === "succeeded" && !end.endedAt);
-}
-
-/** One look of a parent at the children of a join. */
-class Children {
+class Join {
   readonly #queue: RemoteQueue;
-  readonly #hooks: readonly Hook<Send>[];
-  readonly #state: Join;
-  readonly #messages: wire.Message[];
-  readonly #ids: string[];
-  readonly #saved: SavedEnds;
-  readonly #mustSave: boolean;
-  #endedCount: number;
+  #answer: wire.JoinAnswer = { state: "new" };
 
   constructor(
     private readonly parent: Parent,
-    name: string,
-    calls: readonly Call[],
+    private readonly name: string,
+    private readonly calls: readonly Call[],
   ) {
-    const id = parent.message.messageId;
-    this.#queue = calls[0]?.target.queue.remote ?? parent.queue;
-    this.#hooks = calls[0]?.target.queue.sendHooks ?? [];
-    this.#state = recordJoin(parent, name, this.#queue.name, calls);
-    this.#messages = calls.map((it, n) => ({ ...it.message, messageId: childId(id, name, n) }));
-    this.#ids = this.#messages.map((it) => it.messageId);
-    this.#saved = new SavedEnds(parent.queue, id, name, this.#state);
-    this.#mustSave = Date.now() - (this.#state.savedAt ?? this.#state.since) > SAVE_EVERY_MS;
-    this.#endedCount = this.#state.ended;
+    const queue = (this.#queue = calls[0]?.target.queue.remote ?? parent.queue);
+    if (calls.some((call) => call.target.queue.name !== queue.name)) {
+      throw new Fail(`the join ${name} has calls of several queues; use one gather for each queue`);
+    }
+    if (calls.length === 0) return;
+    const shape = digest(calls.map(({ message }) => message.tag + message.body).join("\n"));
+    if ((parent.joins.get(name) ?? shape) !== shape) {
+      throw new Fail(`two joins with different calls are named ${name}; give each its own name`);
+    }
+    parent.joins.set(name, shape);
   }
 
-  async join(): Promise<PromiseSettledResult<unknown>[]> {
-    const cause = { isQueued: false, problem: "" };
-    // An outage or a full queue must not use up the parent's attempts.
-    const note = (error: unknown) => {
-      if (!(error instanceof Unavailable)) throw error;
-      cause.problem = error.message;
-    };
-    await this.#sendRest().catch(note);
-    try {
-      if (this.#mustSave || (await this.#haveAllEnded())) {
-        // A child at the front may have been redriven since it was counted.
-        const ends = await this.#collect();
-        if (ends.size === this.#ids.length) {
-          const lost = this.#ids.filter((id) => isLost(ends.get(id)));
-          if (lost.length > 0) throw new LostEnds(this.#state, lost);
-          return await Promise.allSettled(
-            this.#ids.map((id) => new Promise((resolve) => resolve(resultOf(id, ends.get(id))))),
-          );
-        }
+  async children(): Promise<wire.Job[]> {
+    if (areDistant(this.#queue, this.parent.queue)) {
+      return pollChildren(this.parent, this.#queue, this.name, this.calls);
+    }
+    await this.#call({});
+    if (this.#answer.state === "new") await this.#store();
+    while (this.#answer.state === "sending") await this.#call({});
+    const pages = [this.#answer.children ?? []];
+    while (this.#answer.next !== undefined) {
+      await this.#call({ from: this.#answer.next });
+      pages.push(this.#answer.children ?? []);
+    }
+    const { state, obstacle } = this.#answer;
+    if (state === "ended") return pages.flat();
+    if (obstacle) this.#queue.connection.warnRarely(`a join is late, retrying: ${obstacle}`);
+    throw new Waiting(this.name);
+  }
+
+  /** Gives the server the calls as they pass their hooks. It sends none before it has all. */
+  async #store(): Promise<void> {
+    const { calls, name, parent } = this;
+    const whole = { queue: this.#queue.name, count: calls.length };
+    if (calls.length === 0) return this.#call({ ...whole, children: [] });
+    this.#answer = { state: "new", stored: 0 };
+    const ready = new Map<number, wire.Child>();
+    const upload = async () => {
+      while (this.#answer.state === "new") {
+        const first = this.#answer.stored ?? 0;
+        const children = nextRequest(ready, first);
+        if (children.length === 0) return;
+        await this.#call({ ...whole, first, children });
       }
-      cause.isQueued = this.#endedCount === 0 && !cause.problem && (await this.#areQueued());
-    } catch (error) {
-      note(error);
-    }
-    throw new Waiting(this.#state, this.#endedCount, cause);
-  }
-
-  async #sendRest(): Promise<void> {
-    const state = this.#state;
-    // A cancel finds the children through the checkpoint, so that comes first.
-    if (state.sent < state.count) await this.parent.store();
-    while (state.sent < state.count) {
-      const messages = this.#messages.slice(state.sent, state.sent + CHILDREN_AT_ONCE);
-      await this.#send(messages, true);
-      state.sent += messages.length;
-      await this.parent.store();
-    }
-  }
-
-  /** Makes one try: a parent that waited for room would keep its slot from the children. */
-  async #send(messages: wire.Message[], once: boolean): Promise<void> {
-    const { message: parent, queue } = this.parent;
-    const origin = { ...currentTrace(), [PARENT]: `${queue.name}/${parent.messageId}` };
-    const properties = withDepth(origin, parent);
-    const { settings } = await this.#queue.create();
-    const children = messages.map((message) => ({
-      ...message,
-      once,
-      tenant: message.tenant ?? parent.properties.tenant,
-      priority: message.priority ?? (settings.ordered ? undefined : parent.priority),
-    }));
-    const sends = children.map((child) =>
-      surroundSend(this.#hooks, child, async (own) => {
-        await this.#queue.sends.add({ ...child, properties: { ...own, ...properties } }, 0);
-        return new Run(this.#queue, child.messageId);
-      }),
-    );
+    };
+    const trace = currentTrace();
+    let uploads = Promise.resolve();
+    const sends = calls.map(({ target, message }, index) => {
+      const messageId = childId(parent.message.messageId, name, index);
+      return surroundSend(target.queue.sendHooks, { ...message, messageId }, async (own) => {
+        ready.set(index, { ...message, messageId: undefined, properties: { ...own, ...trace } });
+        await (uploads = uploads.then(upload));
+        return new Run(this.#queue, messageId);
+      });
+    });
     await Promise.all(sends);
   }
 
-  /** Reads on from the first unfinished child, up to a batch that has another. */
-  async #haveAllEnded(): Promise<boolean> {
-    const state = this.#state;
-    for (
-      let first = state.ended;
-      first < state.sent && first === state.ended;
-      first += BATCH_ENTRIES
-    ) {
-      this.#count(first, await this.#read(first, false));
-    }
-    return state.ended === state.count;
-  }
-
-  /** Returns all ends so far, and saves them if it is time. */
-  async #collect(): Promise<ChildEnds> {
-    const ends: ChildEnds = new Map();
-    for (let first = 0; first < this.#state.sent; first += BATCH_ENTRIES) {
-      for (const [id, end] of await this.#read(first, true)) ends.set(id, end);
-    }
-    // An end has no time once its record is dropped.
-    const dropped = this.#messages.filter(
-      ({ messageId: id }) => ends.has(id) && !ends.get(id)?.endedAt,
-    );
-    const saved = dropped.length > 0 || this.#mustSave ? await this.#saved.read() : undefined;
-    for (const { messageId: id } of dropped) {
-      if (saved?.has(id)) ends.set(id, saved.get(id));
-      else if (this.#state.resend && isLost(ends.get(id))) ends.delete(id);
-    }
-    this.#count(0, ends);
-    const resent = dropped.filter((it) => !ends.has(it.messageId));
-    // A broker may know their ids without a result.
-    if (resent.length > 0) await this.#send(resent, false);
-    delete this.#state.resend;
-    if (saved && this.#mustSave) await this.#save(ends, saved);
-    return ends;
-  }
-
-  async #save(ends: ChildEnds, saved: ChildEnds): Promise<void> {
-    const news = [...ends].filter(([id, end]) => saved.get(id)?.endedAt !== end?.endedAt);
+  async #call(request: wire.Join): Promise<void> {
+    const { message, signal } = this.parent;
     try {
-      await this.#saved.add(new Map(news));
-      this.#state.savedAt = Date.now();
+      this.#answer = await this.#queue.join(message.receiptHandle, this.name, request, signal);
     } catch (error) {
-      // A full queue must not hold up the join.
-      if (!(error instanceof Unavailable)) throw error;
+      const stop = hasCode(error, "INVALID_RECEIPT_HANDLE") && stopOf(error);
+      if (stop) this.parent.stop(stop);
+      signal.throwIfAborted();
+      throw hasCode(error, "JOIN_FAILED") ? new Fail((error as Error).message) : error;
     }
-    await this.parent.store();
   }
+}
 
-  async #areQueued(): Promise<boolean> {
-    const ids = this.#ids.slice(0, CHILDREN_AT_ONCE);
-    const jobs = await Promise.all(ids.map((id) => this.#queue.statuses.add(id, 0)));
-    return jobs.every((job) => job?.state === "waiting");
+/** Returns the children that are ready from the index `first`, as far as one request takes them. */
+function nextRequest(ready: Map<number, wire.Child>, first: number): wire.Child[] {
+  const children: wire.Child[] = [];
+  let size = 0;
+  while (children.length < BATCH_ENTRIES) {
+    const child = ready.get(first + children.length);
+    size += child?.body.length ?? 0;
+    if (!child || (size > REQUEST_CHARACTERS && children.length > 0)) break;
+    children.push(child);
   }
-
-  /** Returns the ends among one batch of the children that were sent. */
-  async #read(first: number, results: boolean): Promise<ChildEnds> {
-    const ends: ChildEnds = new Map();
-    let ids = this.#ids.slice(first, Math.min(first + BATCH_ENTRIES, this.#state.sent));
-    while (ids.length > 0) {
-      const { jobs, notFound, pending } = await this.#queue.read({ ids, waitMs: 1, results });
-      for (const job of jobs) ends.set(job.messageId, job);
-      for (const id of notFound) ends.set(id, undefined);
-      // A job is also pending if the response had no room for its result.
-      if (!results || pending.length === ids.length) break;
-      ids = pending;
-    }
-    return ends;
-  }
-
-  /** Notes the ends of the children from `first`. */
-  #count(first: number, ends: ChildEnds): void {
-    const unfinished = this.#ids.findIndex((id, index) => index >= first && !ends.has(id));
-    this.#state.ended = unfinished < 0 ? this.#ids.length : unfinished;
-    this.#endedCount = first + ends.size;
-  }
+  return children;
 }

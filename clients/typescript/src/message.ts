@@ -112,7 +112,7 @@ export function digest(text: string): string {
   return createHash("sha256").update(text).digest("hex").slice(0, 32);
 }
 
-export function childId(parentId: string, joinName: string, index: number | string): string {
+export function childId(parentId: string, joinName: string, index: number): string {
   const prefix = `${parentId}/${joinName}`;
   return `${Buffer.byteLength(prefix) > PREFIX_BYTES_MAX ? digest(prefix) : prefix}/${index}`;
 }

@@ -7,7 +7,6 @@ import type * as wire from "./wire.js";
 /** The least `apiLevel` of a server that has all the calls and fields in this library. */
 const API_LEVEL = 1;
 const LONG_WAIT_MS = 5000;
-const NEIGHBOURS_MAX = 100;
 /** A queue that sets none has that of its sidecar, which is this by default. */
 const JOB_TIMEOUT_MS = 3 * 3_600_000;
 
@@ -26,7 +25,6 @@ export class RemoteQueue {
   /** Yields the job without its result, or `undefined` if no broker has it. */
   readonly statuses: Batcher<string, wire.Job | undefined>;
   readonly ends: Ends;
-  readonly #neighbours = new Map<string, RemoteQueue>();
   #hasWaitedLong = false;
   #description?: Description;
   /** Unlike the description, they stay while a missing queue is created again. */
@@ -48,13 +46,6 @@ export class RemoteQueue {
       size: (id) => id.length,
     });
     this.ends = new Ends((ids, signal) => connection.repeat(() => this.#poll(ids, signal), signal));
-  }
-
-  /** Returns another queue at the same server, such as that of a job's parent. */
-  neighbour(name: string): RemoteQueue {
-    const queue = this.#neighbours.get(name) ?? new RemoteQueue(this.connection, name);
-    if (this.#neighbours.size < NEIGHBOURS_MAX) this.#neighbours.set(name, queue);
-    return queue;
   }
 
   /** Creates the queue unless it is known to exist. */
@@ -118,6 +109,27 @@ export class RemoteQueue {
       return await this.connection.request<Response>(address, body, { method, signal });
     } catch (error) {
       throw this.recreateAfter(error as Error);
+    }
+  }
+
+  /** Takes a step in a join whose children go to this queue, through any outage. */
+  async join(
+    handle: string,
+    name: string,
+    request: wire.Join,
+    signal: AbortSignal,
+  ): Promise<wire.JoinAnswer> {
+    const call = async (createsQueue: boolean) => {
+      if (createsQueue) await this.create(signal);
+      const path = `/leases/${handle}/joins/${name}`;
+      return this.connection.request<wire.JoinAnswer>(path, request, { signal });
+    };
+    try {
+      return await this.connection.repeat(() => call(request.children !== undefined), signal);
+    } catch (error) {
+      if (!isQueueMissing(error)) throw error;
+      this.#description = undefined;
+      return this.connection.repeat(() => call(true), signal);
     }
   }
 

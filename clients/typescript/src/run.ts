@@ -1,4 +1,3 @@
-import { readCheckpoint } from "./checkpoint.js";
 import {
   fromFailure,
   hasCode,
@@ -9,7 +8,6 @@ import {
 } from "./errors.js";
 import { readEvents } from "./events.js";
 import { changeJobs, readWithMessage } from "./manage.js";
-import { childId } from "./message.js";
 import { checkOptions } from "./options.js";
 import { ABSENCE_CAUSES, isExpected, sentAt } from "./outbox.js";
 import type { RemoteQueue } from "./remote-queue.js";
@@ -18,7 +16,6 @@ import { type Status, statusOf } from "./status.js";
 import { pause } from "./time.js";
 import type * as wire from "./wire.js";
 
-const CANCELS_AT_ONCE = 16;
 const WARN_AFTER_MS = 5000;
 
 type JobEvent =
@@ -102,18 +99,7 @@ export class Run<Result = unknown> {
   /** Cancels the job and its descendants. Returns false if the job had already ended. */
   async cancel(): Promise<boolean> {
     if (this.#sentAt !== undefined) await this.#arrive(this.#queue.connection.timeoutMs);
-    const runs: Run[] = [];
-    const wasUnfinished = await this.#cancelOne(runs);
-    while (runs.length > 0) {
-      const cancels = runs.splice(0, CANCELS_AT_ONCE).map((run) => run.#cancelOne(runs));
-      for (const outcome of await Promise.allSettled(cancels)) {
-        // The parent may not have sent all its children yet.
-        if (outcome.status === "rejected" && !(outcome.reason instanceof JobNotFound)) {
-          throw outcome.reason;
-        }
-      }
-    }
-    return wasUnfinished;
+    return this.#cancel();
   }
 
   /** Returns once no relay has to send the job any more. */
@@ -143,7 +129,7 @@ export class Run<Result = unknown> {
     this.#sentAt = undefined;
   }
 
-  async #cancelOne(children: Run[]): Promise<boolean> {
+  async #cancel(): Promise<boolean> {
     const { connection } = this.#queue;
     let before: wire.Job;
     try {
@@ -152,14 +138,6 @@ export class Run<Result = unknown> {
       // The request has no field that could be invalid, so this code means that it is too late.
       if (hasCode(error, "BAD_REQUEST")) return false;
       throw this.#explain(error);
-    }
-    for (const [name, join] of Object.entries(
-      readCheckpoint(before.checkpoint).state.joins ?? {},
-    )) {
-      const queue = this.#queue.neighbour(join.queue);
-      for (let index = join.ended; index < join.count; index++) {
-        children.push(new Run(queue, childId(this.id, name, index)));
-      }
     }
     return before.state !== "cancelled";
   }

@@ -65,6 +65,26 @@ export interface Report {
   delayMs?: number;
   checkpoint?: string;
   progress?: Progress;
+  until?: { children: string[] };
+}
+
+/** The server gives a child its id. */
+export type Child = Omit<Message, "messageId"> & { messageId?: undefined };
+
+export interface Join {
+  queue?: string;
+  count?: number;
+  first?: number;
+  children?: Child[];
+  from?: number;
+}
+
+export interface JoinAnswer {
+  state: "new" | "sending" | "waiting" | "ended";
+  stored?: number;
+  children?: Job[];
+  next?: number;
+  obstacle?: string;
 }
 
 export interface Job {

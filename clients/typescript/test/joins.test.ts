@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { Fail, type Job, JobFailed, type JobFunction, Queue } from "waybill-queue";
+import { Client, Fail, type Job, JobFailed, type JobFunction, Queue } from "waybill-queue";
 import { range, standalone, until } from "./processes.js";
 import { failureOf, reaches, Scene } from "./scene.js";
 
@@ -22,10 +22,28 @@ describe("a join", { concurrency: 4 }, () => {
     await reaches(child.get(`${run.id}/a/0`), "cancelled");
   });
 
+  it("polls for children that have another endpoint", async (t) => {
+    const scene = await Scene.open(t, server);
+    // The library cannot know that it is the same server.
+    const endpoint = server.endpoint.replace("127.0.0.1", "localhost");
+    scene.queue.job("double", ({ n }: { n: number }) => 2 * n);
+    const client = new Client({ endpoint });
+    const away: JobFunction<{ n: number }, number> = new Queue(scene.name, { client }).job(
+      "double",
+    );
+    const root = scene.queue.job("root", (_, job) =>
+      job.gather("a", [away.call({ n: 1 }), away.call({ n: 2 })]),
+    );
+    scene.work();
+    assert.deepEqual(await (await root.send()).result(), [2, 4]);
+  });
+
   it("runs children of children with one slot, and uses no attempt", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0 });
     const tree: JobFunction<{ depth: number }, string> = scene.queue.job("tree");
+    const ids: string[] = [];
     tree.handle(async ({ depth }, job: Job<string>) => {
+      ids.push(job.id);
       if (!job.checkpoint) await job.save(`${job.tenant}${job.attempt}`);
       const calls = range(depth).map(() => tree.call({ depth: depth - 1 }));
       return `${job.checkpoint}(${(await job.gather("n".repeat(64), calls)).join()})`;
@@ -33,10 +51,14 @@ describe("a join", { concurrency: 4 }, () => {
     scene.work();
     const run = await tree.send({ depth: 2 }, { tenant: "t", priority: 7 });
     assert.equal(await run.result(), "t1(t1(t1()),t1(t1()))");
-    assert(scene.requests("/batch").every(({ body }) => body.includes('"priority":7')));
+    const page = await scene.call<{ jobs: { queueId: number }[] }>(
+      `topics/${scene.name}/groups/${scene.name}/status`,
+      { ids: [run.id, ...ids] },
+    );
+    assert.equal(new Set(page.jobs.map((job) => job.queueId)).size, 1, "all have one priority");
   });
 
-  it("runs each child once although the parent is killed in mid-send", async (t) => {
+  it("runs each child once although the parent is killed before its snooze", async (t) => {
     const scene = await Scene.open(t, server);
     let starts = 0;
     const part = scene.queue.job("part", ({ n }: { n: number }) => (starts++, n));
@@ -52,18 +74,18 @@ describe("a join", { concurrency: 4 }, () => {
       const calls = Array.from({ length: 300 }, (_, n) => part.call({ n }));
       queue.job("whole", (_, job) => job.gather("parts", calls));
       await queue.work();`);
-    scene.loses = ({ path }) => path.endsWith("/batch") && first.kill().then(() => false);
+    scene.loses = ({ body }) => body.includes('"children"') && first.kill().then(() => false);
     await first.closed;
-    assert.equal(scene.sentIds(`${run.id}/`).length, 256);
     scene.work({ concurrency: 50 });
     assert.deepEqual(await run.result(), range(300));
     assert.equal(starts, 300);
   });
 
   it("counts failed, cancelled and expired children as ended, and guesses no end", async (t) => {
-    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+    const scene = await Scene.open(t, server);
+    const other = scene.otherQueue("other");
     const fail = scene.queue.job("fail", () => Promise.reject(new Fail("broken")));
-    const purged = other.queue.job("purged");
+    const purged = other.job("purged");
     const options = [{}, { delayMs: 3_600_000 }, { expireAt: new Date(Date.now() - 1000) }];
     const whole = scene.queue.job("whole", async (_, job) => {
       const outcomes = await Promise.all([
@@ -79,8 +101,8 @@ describe("a join", { concurrency: 4 }, () => {
     scene.work();
     const run = await whole.send();
     await reaches(run, "snoozed");
-    await other.command("topic", "purge", other.name, "--yes");
-    await until(async () => (await run.status()).progressText === "2 of 3");
+    await scene.command("topic", "purge", other.name, "--yes");
+    await until(async () => /^[23] of 4$/.test((await run.status()).progressText ?? ""));
     await fail.get(`${run.id}/here/1`).cancel();
     assert.match((await failureOf(run)).error ?? "", /there\/0 are purged or past their retention/);
     await scene.act("redrive", { id: run.id });
@@ -115,60 +137,55 @@ describe("a join", { concurrency: 4 }, () => {
     assert.deepEqual(starts.slice(3), starts.slice(0, 1));
   });
 
-  for (const wasWatching of [true, false]) {
-    it(`outlasts results that it has ${wasWatching ? "saved" : "never seen"}`, async (t) => {
-      const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
-      let starts = 0;
-      const part = other.queue.job("part", ({ n }: { n: number }) => (starts++, n));
-      const calls = [part.call({ n: 0 }), part.call({ n: 1 }, { delayMs: 3_600_000 })];
-      const run = await scene.queue.job("whole", (_, job) => job.gather("a", calls)).send();
-      const look = () => scene.act("retry").then(() => scene.queue.drain());
-      await look();
-      await other.queue.drain();
-      await scene.ageJoin("a");
-      if (wasWatching) {
-        await look();
-        await scene.act("run");
-        await until(async () => (await look()) === 2);
-      }
-      await other.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
-      await other.act("run");
-      const finish = () =>
-        until(async () => {
-          await other.queue.drain();
-          return (await look()) === 0;
-        });
-      await finish();
-      if (!wasWatching) {
-        assert.match((await failureOf(run)).error ?? "", /redrive this job/);
-        assert.equal(starts, 2);
-        await scene.act("redrive");
-        await finish();
-      }
-      assert.deepEqual([await run.result(), starts], [[0, 1], wasWatching ? 2 : 3]);
-    });
-  }
+  it("keeps the results and the calls of its first run", async (t) => {
+    const scene = await Scene.open(t, server);
+    const other = scene.otherQueue("other");
+    let starts = 0;
+    const part = other.job("part", ({ n }: { n: number }) => n);
+    const calls = [part.call({ n: 0 }), part.call({ n: 1 }, { delayMs: 3_600_000 })];
+    const whole = scene.queue.job("whole", (_, job) => job.gather("a", starts++ ? [] : calls));
+    const run = await whole.send();
+    scene.work();
+    scene.work({}, other);
+    await until(async () => (await run.status()).progressText === "1 of 2");
+    await scene.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
+    await scene.call(`topics/${other.name}/groups/${other.name}/run`, { all: true });
+    assert.deepEqual([await run.result(), starts], [[0, 1], 2]);
+  });
 
-  it("gives up its slot at the first refusal, and marks what its jobs send", async (t) => {
+  it("repeats a call whose response is lost, and leaves a full queue room", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0, maxUnfinished: 1 });
     const note = scene.queue.job("note", () => undefined);
     const part = scene.queue.job("part", async () => Boolean(await note.send()));
     const run = await scene.queue.job("whole", (_, job) => job.gather("a", [part.call()])).send();
-    scene.refuses = ({ path }) => path.endsWith("/batch") && scene.requests("/nack").length === 0;
+    scene.loses = ({ path }) =>
+      path.endsWith("/joins/a") && scene.requests("/joins/a").length === 2;
     scene.work();
     assert.deepEqual(await run.result(), [true]);
     const depths = scene.requests("/batch").map(({ body }) => body.match(/depth":"(.)/)?.[1]);
-    assert.deepEqual(depths, [undefined, "1", "1", "2"]);
+    assert.deepEqual(depths, [undefined, "2"]);
   });
 
-  it("fails a parent whose calls change", async (t) => {
+  it("passes its children through a hook that sends one at a time", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    let line: Promise<unknown> = Promise.resolve();
+    queue.aroundSend((_, next) => (line = line.then(next)));
+    const part = queue.job("part", ({ n }: { n: number }) => n);
+    const calls = range(3).map((n) => part.call({ n }));
+    const run = await queue.job("whole", (_, job) => job.gather("a", calls)).send();
+    await queue.drain();
+    assert.deepEqual(await run.result(), range(3));
+  });
+
+  it("fails a parent that has one name for two joins", async (t) => {
     const { queue } = await Scene.open(t, server);
     const part = queue.job("part", ({ n }: { n: number }) => n);
-    const run = await queue
-      .job("whole", (_, job) => job.gather("parts", [part.call({ n: Math.random() })]))
-      .send();
+    const whole = queue.job("whole", async (_, job) => {
+      for (const n of [1, 2]) await job.gather("a", [part.call({ n })]);
+    });
+    const run = await whole.send();
     await queue.drain();
-    assert.match((await failureOf(run)).error ?? "", /make the same calls/);
+    assert.match((await failureOf(run)).error ?? "", /give each its own name/);
   });
 
   it("fails a parent that forgets to await it, and not the process", async (t) => {
@@ -179,15 +196,6 @@ describe("a join", { concurrency: 4 }, () => {
       .send();
     await queue.drain();
     assert.match((await failureOf(run)).error ?? "", /await job.gather/);
-  });
-
-  it("snoozes for longer while its children wait for a worker", async (t) => {
-    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
-    const part = other.queue.job("part");
-    await scene.queue.job("whole", (_, job) => job.gather("parts", [part.call()])).send();
-    scene.work();
-    await until(() => scene.requests("/nack").length >= 3);
-    assert(Number(scene.requests("/nack")[2]?.body.match(/"delayMs":(\d+)/)?.[1]) > 1500);
   });
 
   it("waits in an ordered queue, although the parent catches every error", async (t) => {

@@ -15,6 +15,7 @@ mod job_count;
 mod job_queues;
 mod job_sets;
 mod jobs;
+mod joins;
 mod leases;
 mod lite;
 mod local;

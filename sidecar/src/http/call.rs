@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use serde_json::{Map, Value};
+use waybill_protocol::internal::job_queue::check_name;
 use waybill_protocol::internal::sessions::{QUEUE_MARK, is_session};
 use waybill_protocol::names::{in_namespace, validate_namespace};
 
@@ -102,6 +103,13 @@ impl Call<'_> {
     /// Returns the group under its name on the brokers.
     pub(super) fn group(&self) -> Result<String, Failure> {
         self.resolve(self.target.group, ResourceKind::Group)
+    }
+
+    /// Returns a job queue that the body names, under its name on the brokers.
+    pub(super) fn queue(&self, name: &str) -> Result<String, Failure> {
+        let queue = self.resolve(name, ResourceKind::Topic)?;
+        check_name(&queue).map_err(Failure::invalid)?;
+        Ok(queue)
     }
 
     fn resolve(&self, segment: &str, kind: ResourceKind) -> Result<String, Failure> {

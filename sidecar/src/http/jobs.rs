@@ -15,7 +15,9 @@ use super::errors::{Failure, Reply, json};
 use super::receive::add_content;
 use super::routes::decode;
 use super::waits::displaceable;
-use super::wire::{Attempt, Job, JobMessage, Progress, Recall, RecallAnswer, ReceivedMessage};
+use super::wire::{
+    Attempt, AwaitedJoin, Job, JobMessage, Progress, Recall, RecallAnswer, ReceivedMessage,
+};
 use crate::limits::HTTP_STATUS_WAIT_MS;
 use crate::messaging::{StatusOptions, Subscription};
 
@@ -93,12 +95,14 @@ fn answer(call: &Call<'_>, mut job: JobRecord) -> Reply {
 
 /// `topic` is the caller's name for it, without the namespace.
 pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
-    let JobRecord { status, snoozed, tag, cause, history, key_held_by, .. } = job;
+    let JobRecord { status, snoozed, waits_for, tag, cause, history, key_held_by, .. } = job;
     let result = status.result.as_deref();
     Job {
         state: status.state,
         snoozed: snoozed.then_some(true),
         unknown_since: job.unknown_since,
+        waits_for: Some(Vec::from_iter(waits_for.into_iter().map(awaited)))
+            .filter(|joins| !joins.is_empty()),
         cause,
         history: (!history.is_empty()).then(|| history.into_iter().map(attempt).collect()),
         key_held_by: Some(key_held_by).filter(|groups| !groups.is_empty()),
@@ -128,6 +132,10 @@ pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
         other_unfinished: status.other_unfinished,
         details_hidden: is_hidden.then_some(true),
     }
+}
+
+fn awaited(job::AwaitedJoin { name, queue, count, ended }: job::AwaitedJoin) -> AwaitedJoin {
+    AwaitedJoin { name, queue, count, ended }
 }
 
 fn attempt(job::Attempt { attempt, worker, started_at, ended_at, error }: job::Attempt) -> Attempt {

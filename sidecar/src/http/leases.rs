@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use waybill_protocol::internal::jobs::NackCause;
+use waybill_protocol::internal::joins::Condition;
 use waybill_protocol::job::{DeliveryToken, JobOutcome, Progress, Report};
 
 use super::body::{explain, parse_leniently, signed, text_or_base64};
@@ -18,6 +20,8 @@ use crate::messaging::{Problem, WorkerReport};
 const RENEWED: &str = "invisibleMs has no effect: the server renews the leases of a session";
 /// The time for which a job waits after a worker has not known it.
 const UNKNOWN_DELAY_MS: i64 = 10_000;
+/// The snoozes with a condition that one list has in flight. Each is a request of its own.
+const WAITS_AT_ONCE: usize = 64;
 
 type LeaseResult = Result<LeaseAnswer, Failure>;
 
@@ -25,6 +29,11 @@ type LeaseResult = Result<LeaseAnswer, Failure>;
 pub(super) trait LeaseRequest: Lenient + Default {
     /// Returns its receipt handle and what it says.
     fn split(self) -> Result<(Option<String>, WorkerReport), Failure>;
+
+    /// Returns what its snooze waits for.
+    fn condition(&self) -> Option<Condition> {
+        None
+    }
 }
 
 impl LeaseRequest for Ack {
@@ -35,10 +44,18 @@ impl LeaseRequest for Ack {
 }
 
 impl LeaseRequest for Nack {
+    fn condition(&self) -> Option<Condition> {
+        self.until.as_ref().map(|until| Condition::Children(until.children.clone()))
+    }
+
     fn split(self) -> Result<(Option<String>, WorkerReport), Failure> {
+        if self.until.is_some() && (self.count == Some(true) || self.retry == Some(false)) {
+            return Err(Failure::both("until", "count: true or retry: false"));
+        }
         let delay_ms = signed("delayMs", self.delay_ms)?;
         let cause = nack_cause(&self)?;
-        let outcome = match (self.retry.unwrap_or(true), self.count.unwrap_or(true)) {
+        let counts = self.count.unwrap_or(self.until.is_none());
+        let outcome = match (self.retry.unwrap_or(true), counts) {
             _ if cause == NackCause::Unknown => {
                 JobOutcome::Snooze { delay_ms: delay_ms.or(Some(UNKNOWN_DELAY_MS)) }
             }
@@ -71,6 +88,7 @@ fn nack_cause(nack: &Nack) -> Result<NackCause, Failure> {
         ("retry", nack.retry.is_some()),
         ("count", nack.count.is_some()),
         ("progress", nack.progress.is_some()),
+        ("until", nack.until.is_some()),
     ];
     match others.into_iter().find(|(_, is_given)| *is_given) {
         Some((other, _)) => Err(Failure::both(name, other)),
@@ -93,28 +111,51 @@ impl LeaseRequest for Extend {
 
 pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
     let Some(handle) = call.target.handle else {
-        return list(call, read_list::<T>(&call.body)?).await;
+        let (entries, conditions) = read_list::<T>(&call.body)?;
+        return list(call, entries, conditions).await;
     };
     let handle = decode(handle)?;
-    let (in_body, report) = parse_leniently::<T>(&call.body)?.split()?;
+    let request = parse_leniently::<T>(&call.body)?;
+    let condition = request.condition();
+    let (in_body, report) = request.split()?;
     if in_body.is_some_and(|in_body| in_body != handle) {
         return Err(Failure::invalid("receiptHandle differs from the handle in the path"));
     }
     let (token, worker) = read_handle(&handle)?;
+    if let Some(until) = condition {
+        return Ok(json(&Box::pin(snooze_until(call, (token, worker), until, report)).await?));
+    }
     let result = report_as(call, worker, vec![(token, report)]).await?.pop();
     Ok(json(&result.ok_or(Problem::Defect)??))
 }
 
+async fn snooze_until(
+    call: &Call<'_>,
+    (token, worker): (DeliveryToken, Option<&str>),
+    until: Condition,
+    WorkerReport { report, .. }: WorkerReport,
+) -> LeaseResult {
+    let reported = call.core.snooze_until(&call.holder(worker)?, token, until, report).await?;
+    Ok(LeaseAnswer { invisible_until: reported.invisible_until_ms, ..LeaseAnswer::default() })
+}
+
+/// The conditions of a list, by the index of their entry.
+type Conditions = BTreeMap<usize, Condition>;
+
 /// A receipt handle with its report, or the failure of a malformed entry.
 type Entry = Result<(String, WorkerReport), Failure>;
 
-fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<Entry>, Failure> {
+fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<(Vec<Entry>, Conditions), Failure> {
     let Entries::<T> { entries, partial, malformed } = parse_leniently(body)?;
     if entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries.into());
     }
     let mut reports = Vec::with_capacity(entries.len());
+    let mut conditions = Conditions::new();
     for (index, entry) in entries.into_iter().enumerate() {
+        if let Some(until) = entry.condition() {
+            conditions.insert(index, until);
+        }
         let failure = match (malformed.get(&index), entry.split()) {
             (Some(error), _) => explain(error),
             (None, Ok((Some(handle), report))) => {
@@ -129,7 +170,7 @@ fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<Entry>, Failure> {
         }
         reports.push(Err(failure));
     }
-    Ok(reports)
+    Ok((reports, conditions))
 }
 
 /// The entries of a list that one worker has received.
@@ -139,10 +180,11 @@ struct WorkerShare {
     reports: Vec<(DeliveryToken, WorkerReport)>,
 }
 
-async fn list(call: &Call<'_>, mut entries: Vec<Entry>) -> Reply {
+async fn list(call: &Call<'_>, mut entries: Vec<Entry>, mut conditions: Conditions) -> Reply {
     let mut results = Vec::with_capacity(entries.len());
     let mut shares: BTreeMap<Option<&str>, WorkerShare> = BTreeMap::new();
     let mut capacity = entries.len();
+    let mut waits = Vec::new();
     for (index, entry) in entries.iter_mut().enumerate() {
         let (handle, report) = match entry {
             Ok((handle, report)) => (handle, report),
@@ -151,15 +193,19 @@ async fn list(call: &Call<'_>, mut entries: Vec<Entry>) -> Reply {
                 continue;
             }
         };
-        match read_handle(handle) {
-            Ok((token, worker)) => {
+        match (read_handle(handle), conditions.remove(&index)) {
+            (Ok(delivery), Some(until)) => {
+                let snooze = Box::pin(snooze_until(call, delivery, until, std::mem::take(report)));
+                waits.push(async move { (index, snooze.await) });
+            }
+            (Ok((token, worker)), None) => {
                 let share = shares.entry(worker).or_default();
                 // Most lists have one worker.
                 share.reports.reserve(std::mem::take(&mut capacity));
                 share.indexes.push(index);
                 share.reports.push((token, std::mem::take(report)));
             }
-            Err(failure) => results.push((index, Err(failure))),
+            (Err(failure), _) => results.push((index, Err(failure))),
         }
     }
     let mut calls = Vec::with_capacity(shares.len());
@@ -171,6 +217,10 @@ async fn list(call: &Call<'_>, mut entries: Vec<Entry>) -> Reply {
         });
     }
     results.extend(join_all(calls).await.into_iter().flatten());
+    if !waits.is_empty() {
+        results
+            .extend(stream::iter(waits).buffer_unordered(WAITS_AT_ONCE).collect::<Vec<_>>().await);
+    }
     results.sort_by_key(|(index, _)| *index);
     let failed = |failure: Failure| LeaseAnswer {
         error: Some(failure.into_detail()),
@@ -180,7 +230,7 @@ async fn list(call: &Call<'_>, mut entries: Vec<Entry>) -> Reply {
     Ok(json(&LeaseAnswers { results: results.collect() }))
 }
 
-fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
+pub(super) fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
     let (token, worker) = match text.split_once(WORKER_SEPARATOR) {
         Some((token, worker)) => (token, Some(worker)),
         None => (text, None),

@@ -48,7 +48,10 @@ impl<'a> Payer<'a> {
     }
 
     pub(super) fn is_about_leases(self) -> bool {
-        matches!(self.operation, Operation::Ack | Operation::Nack | Operation::Extend)
+        matches!(
+            self.operation,
+            Operation::Ack | Operation::Nack | Operation::Extend | Operation::Join
+        )
     }
 
     /// Charges bytes of a request before they are read. Only its first charge waits long, or

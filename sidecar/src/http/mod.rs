@@ -10,9 +10,11 @@ mod body;
 mod call;
 mod errors;
 mod guard;
+mod inheritance;
 mod job_events;
 mod job_sets;
 mod jobs;
+mod joins;
 mod leases;
 mod memory;
 mod message_ids;
@@ -126,6 +128,7 @@ impl Adapter {
             Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
             Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
+            Operation::Join => Box::pin(memory::read(call, || joins::answer(call))).await,
             Operation::Status => Box::pin(memory::read(call, || jobs::status(call))).await,
             Operation::Statuses => Box::pin(memory::read(call, || job_sets::statuses(call))).await,
             Operation::Events => Box::pin(job_events::follow(call)).await,

@@ -12,7 +12,7 @@ use super::wire::{
     ReceiveAnswer, ReceiveFromQueues, SendAnswer, SendAnswers,
 };
 
-const FAILURES: [(&str, &str); 13] = [
+const FAILURES: [(&str, &str); 14] = [
     ("400", "The request is invalid."),
     ("401", "The credentials are missing or wrong."),
     ("403", "The caller lacks a permission, or is a web page."),
@@ -21,6 +21,7 @@ const FAILURES: [(&str, &str); 13] = [
     ("409", "The request conflicts with the state of a lease, a job, a queue or a schedule."),
     ("413", "The request or a part of it is too large."),
     ("415", "The request is compressed."),
+    ("422", "A join cannot end. Fail its job without a retry."),
     ("429", "There are too many calls. Retry."),
     ("500", "The server has failed."),
     ("501", "The calls are turned off, or the broker lacks this one."),
@@ -94,6 +95,7 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::Ack => lease_bodies::<Ack>(route, schemas),
         Operation::Nack => lease_bodies::<Nack>(route, schemas),
         Operation::Extend => lease_bodies::<Extend>(route, schemas),
+        Operation::Join => pair::<wire::Join, wire::JoinAnswer>(schemas),
         Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
         Operation::Statuses => pair::<JobIds, JobStatuses>(schemas),
         Operation::Events => (None, events()),

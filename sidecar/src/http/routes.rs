@@ -17,6 +17,7 @@ pub(super) enum Operation {
     Ack,
     Nack,
     Extend,
+    Join,
     Status,
     Statuses,
     Events,
@@ -177,6 +178,12 @@ pub(super) const ROUTES: &[Route] = &[
         operation: Operation::Extend,
         path: "/v1/leases/extend",
         summary: "Extend several leases",
+    },
+    Route {
+        name: "join",
+        operation: Operation::Join,
+        path: "/v1/leases/{handle}/joins/{name}",
+        summary: "Send the children of a job once, and get their results when all have ended",
     },
     Route {
         name: "getStatuses",

@@ -18,6 +18,7 @@ pub(crate) mod job_queues;
 mod job_sets;
 mod job_status;
 mod job_statuses;
+mod joins;
 mod lanes;
 pub(crate) mod last_answers;
 pub(crate) mod lite;

@@ -102,7 +102,7 @@ impl Messaging {
         Ok(results.into_iter().map(|(_, result)| result).collect())
     }
 
-    fn admit_reports(
+    pub(super) fn admit_reports(
         &self,
         caller: &Caller,
         subscription: Subscription<'_>,
@@ -199,7 +199,7 @@ impl Messaging {
     /// Brings the caller's slot and renewal in line with what the broker has done.
     ///
     /// The jobs that have `ended` are only collected, so that they can be settled together.
-    async fn follow_report(
+    pub(super) async fn follow_report(
         &self,
         holder: Holder<'_>,
         mut token: DeliveryToken,

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -24,16 +24,20 @@ use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, ExponentialRetryPolicy, GroupRetryPolicy,
     GroupRetryPolicyType, JsonBody, PopMessageRequestHeader, Slots, SubscriptionGroupConfig,
 };
-use waybill_store::Drive;
+use waybill_sidecar::backend::remote_options;
+use waybill_sidecar::config::Config;
+use waybill_store::{Drive, Options};
 
 use crate::apache_handles::{HandleReplacer, Interception, found_no_lease};
 use crate::audit::message_name;
 use crate::clock::{HOUR_MS, MachineClock, ProcessClock};
 use crate::disk::SimDisk;
 use crate::known_bugs::{Bug, BugInjector, housekeeping_without_dead_letters};
+use crate::net::Net;
 use crate::plan::{GROUPS, PARKED_TOPIC, Plan, RETRY_DELAY_MAX_MS, Scenario, TOPIC};
 use crate::sim::Sim;
 use crate::stored::stored_messages;
+use crate::transport::SimTransport;
 
 /// How long a sync of a slow disk takes, in milliseconds.
 pub const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
@@ -62,6 +66,8 @@ pub struct BrokerNode {
     injector: Arc<BugInjector>,
     /// Present if the broker imitates Apache's handles.
     handles: Option<HandleReplacer>,
+    /// Present if the broker knows the others.
+    net: OnceLock<Weak<Net>>,
 }
 
 /// One process.
@@ -87,9 +93,15 @@ impl BrokerNode {
             name,
             dir,
             running: Mutex::new(None),
+            net: OnceLock::new(),
             letters_seen: Default::default(),
             starts: AtomicU64::new(0),
         })
+    }
+
+    /// Lets the broker reach the others from its next start on.
+    pub(crate) fn introduce(&self, net: &Arc<Net>) {
+        self.net.get_or_init(|| Arc::downgrade(net));
     }
 
     /// Starts the broker, which recovers its store. Retries if the disk fails.
@@ -115,7 +127,7 @@ impl BrokerNode {
         let bell = Arc::new(Notify::new());
         let clock = Arc::new(ProcessClock::new(&self.sim, &self.clock));
         let oversized = self.sim.plan.scenario == Scenario::Oversized;
-        let config = BrokerConfig {
+        let mut config = BrokerConfig {
             broker_name: self.name.clone(),
             broker_host: self.name.clone(),
             store_path_root_dir: self.dir.clone(),
@@ -129,11 +141,24 @@ impl BrokerNode {
             disk_max_used_space_ratio: 100,
             ..BrokerConfig::default()
         };
-        let broker = Broker::open_with(config, clock, |options| {
+        let adjust = |options: &mut Options| {
             options.segment_bytes = if oversized { 16 * SEGMENT } else { SEGMENT };
             options.disk = self.disk.clone();
             options.drive = Drive::Manual { bell: bell.clone() };
-        })?;
+        };
+        let ended = CancellationToken::new();
+        let broker = if let Some(net) = self.net.get().and_then(Weak::upgrade) {
+            config.cluster_brokers =
+                Vec::from_iter(net.brokers().iter().map(|node| &*node.address)).join(";");
+            // `PUT /v1/queues` needs both.
+            config.auto_create_topic_enable = true;
+            config.auto_create_subscription_group = true;
+            let options = remote_options(&Config::default());
+            let transport = SimTransport::new(&self.sim, &net, &self.name, options, ended.clone());
+            Broker::open_on_network(config, clock, Arc::new(transport), adjust)?
+        } else {
+            Broker::open_with(config, clock, adjust)?
+        };
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.log(&self.name, format_args!("STARTED {start}"));
         self.sim.audit().broker_started(&self.name, broker.core().state.now());
@@ -149,7 +174,7 @@ impl BrokerNode {
         if start > 1 && self.injector.forgets_order() {
             tasks.spawn(forget_order(broker.clone(), self.sim.plan.attempts));
         }
-        *self.running.lock() = Some(Process { broker, ended: CancellationToken::new(), tasks });
+        *self.running.lock() = Some(Process { broker, ended, tasks });
         Ok(())
     }
 

@@ -12,6 +12,7 @@ pub mod entropy;
 pub mod expectations;
 pub mod faults;
 mod job_life;
+mod joins;
 pub mod known_bugs;
 mod lite;
 pub mod mixes;

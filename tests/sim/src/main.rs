@@ -43,6 +43,9 @@ struct Args {
     /// Run schedules on one or three brokers, under crashes, takeovers and scale-downs.
     #[arg(long, conflicts_with_all = ["objects", "mixes", "outages", "script", "bug"])]
     schedules: bool,
+    /// Run jobs that wait for their children, on brokers that know each other.
+    #[arg(long, conflicts_with_all = ["objects", "mixes", "outages", "script"])]
+    joins: bool,
     /// Run a scripted situation, in which the seed draws only delays.
     #[arg(long, conflicts_with_all = ["objects", "mixes", "outages"])]
     script: Option<Script>,
@@ -77,6 +80,8 @@ impl Args {
             Family::Outages
         } else if self.schedules {
             Family::Schedules
+        } else if self.joins {
+            Family::Joins
         } else if self.mixes {
             Family::Mixes
         } else if self.objects {
@@ -194,6 +199,9 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
     command.args(args.objects.then_some("--objects"));
     command.args(args.outages.then_some("--outages"));
+    if args.joins {
+        command.arg("--joins");
+    }
     command.args(args.mixes.then_some("--mixes"));
     if args.schedules {
         command.arg("--schedules");
@@ -218,6 +226,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         Family::Mixes => "mixes-",
         Family::Outages => "outages-",
         Family::Schedules => "schedules-",
+        Family::Joins => "joins-",
         Family::Script(_) => "script-",
     };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));

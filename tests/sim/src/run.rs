@@ -40,6 +40,8 @@ pub enum Family {
     Outages,
     /// Schedules under crashes, takeovers and scale-downs.
     Schedules,
+    /// Jobs that wait for their children.
+    Joins,
     /// One scripted situation.
     Script(Script),
 }
@@ -63,6 +65,7 @@ pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
             Family::Mixes => runtime.block_on(crate::mixes::live(seed, bug, &dir)),
             Family::Outages => runtime.block_on(crate::outages::live(seed, bug, &dir)),
             Family::Schedules => runtime.block_on(crate::schedules::live(seed, &dir)),
+            Family::Joins => runtime.block_on(crate::joins::live(seed, bug, &dir)),
             Family::Script(script) => runtime.block_on(scripts::live(script, seed, bug, &dir)),
             Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };

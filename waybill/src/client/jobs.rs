@@ -46,8 +46,18 @@ impl Client {
             fields.insert("progress".to_owned(), json!(report.progress));
             fields.retain(|_, value| !value.is_null());
         }
+        self.lease_call(token, call, &body).await.map(drop)
+    }
+
+    /// Makes a call about a delivery, and returns the body of its response.
+    pub(crate) async fn lease_call(
+        &self,
+        token: &str,
+        call: &str,
+        body: &Value,
+    ) -> Result<Vec<u8>, CallError> {
         let path = format!("/v1/leases/{}/{call}", segment(token));
-        self.json(Method::POST, &path, body.to_string().into(), Duration::ZERO).await.map(drop)
+        self.json(Method::POST, &path, body.to_string().into(), Duration::ZERO).await
     }
 
     /// Returns the status of a job once it has ended or `wait` is over; `None` if no broker has it.

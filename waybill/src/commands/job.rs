@@ -2,6 +2,7 @@
 
 mod cluster;
 mod inside;
+mod join;
 mod list;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -69,6 +70,18 @@ This is `waybill message redrive`, whose help has the details.
 Example:
   waybill job redrive --queue videos --tenant acme")]
     Redrive(message::RedriveArgs),
+    /// Inside a job: send children, wait for them without a worker, and print their results
+    #[command(after_help = "\
+Each line of standard input is the body of one child. They are sent once, whatever later runs pass.
+
+While a child is unfinished, the command snoozes the job and exits with 75. The job should exit
+next, and runs again from its top when all children have ended. The command then prints their
+results in order, each followed by a line break. If a child has not succeeded, it prints nothing and
+exits with 3. With --output json, it prints the status of every child instead.
+
+Example:
+  sizes=$(ls *.mov | waybill job join sizes --queue videos) || exit")]
+    Join(join::JoinArgs),
     #[command(flatten)]
     Inside(inside::Command),
 }
@@ -77,6 +90,7 @@ impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let same = match self {
             Self::List(args) => return args.run(format).await,
+            Self::Join(args) => return args.run(format).await,
             Self::Inside(command) => return command.run(format).await,
             Self::Send(args) => message::Command::Client(client::Command::Send(args)),
             Self::Status(args) => message::Command::Client(client::Command::Status(args)),

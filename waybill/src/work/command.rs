@@ -15,12 +15,15 @@ use super::process::{Process, Program};
 use super::watch::must_stop;
 use crate::client::Delivery;
 use crate::commands::job::OWN_OUTCOME;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 
 /// The time for the rest of a job's group to finish by itself, such as a filter on its output.
 const LINGER: Duration = Duration::from_secs(3);
 /// The exit codes of a shell that cannot execute, or cannot find, a command.
 const SHELL_CANNOT_START: [i32; 2] = [126, 127];
+/// The exit code of `waybill job join` while children are unfinished.
+const WAITS: i32 = FailureKind::JobUnfinished as i32;
+
 /// Runs a job. An error means that the program cannot be started for any message.
 pub(super) async fn run(
     context: &JobContext,
@@ -82,6 +85,16 @@ async fn supervise(context: &JobContext, mut process: Process, delivery: &Delive
                 tracing::info!(message_id, attempt, took_ms, "job succeeded");
             }
             return Ending::success(result);
+        }
+        Ok(Ok(status)) if status.code() == Some(WAITS) && own_outcome.is_some() => {
+            tracing::info!(
+                message_id,
+                attempt,
+                took_ms,
+                outcome = own_outcome,
+                "job reported its outcome"
+            );
+            return Ending::new(Outcome::Snoozed(None));
         }
         // systemd sends SIGTERM to all processes of a service.
         Ok(Ok(status)) if is_terminated(status) && context.is_stopping().await => {

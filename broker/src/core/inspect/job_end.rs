@@ -15,6 +15,7 @@ use crate::core::settle::ends::unreported_failure;
 use crate::core::settle::late_outcomes::ResultSearch;
 use crate::core::settle::origin;
 use crate::core::settle::results::key_of_id;
+use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
@@ -72,6 +73,30 @@ impl Inspector {
             messages.letter = self.newest_letter(search).await?;
         }
         Ok(records.describe(known, messages, keeps_results(&group.config)))
+    }
+
+    /// Returns whether the job of a job queue is unfinished, or has a dead letter to redrive.
+    pub(in crate::core) async fn may_run_again(
+        &self,
+        of: &GroupTopic,
+        id: &str,
+    ) -> Result<bool, BrokerError> {
+        let queue = of.group_name.as_str();
+        let search = EndSearch { group: queue, topic: queue, name: JobName::Id(id), since_ms: 0 };
+        // A failure or a redrive between two looks would hide the job from both.
+        for _ in 0..2 {
+            self.state.store.barrier().await?;
+            let found = self.named(queue, search.name).await?;
+            let is_open =
+                |job: &Match| self.is_open(of.group, of.topic, (job.queue, job.entry.offset));
+            if found.cut_at.is_some()
+                || found.matches.iter().any(is_open)
+                || self.newest_letter(search).await?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the results of a job, the last in the log first.

@@ -203,6 +203,7 @@ impl Listing<'_> {
             let status = JobStatus { checkpoint: None, result: None, ..job };
             let mut record = JobRecord::tagged(status, peek_property(&payload, tag_name));
             record.snoozed = inspector.is_snoozed(group.id, &record.status);
+            inspector.state.describe_wait(group.id, &mut record);
             record
         }))
     }

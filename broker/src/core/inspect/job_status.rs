@@ -252,6 +252,7 @@ impl Inspector {
             self.state.find_group_topic(group, topic).zip(status.queue_id.zip(status.offset));
         let mut record = JobRecord::from(status);
         record.snoozed = self.is_snoozed(group, &record.status);
+        self.state.describe_wait(group, &mut record);
         let Some((of, job)) = known else { return Ok(record) };
         let mut note = of.notes.read(&self.state.store, job)?;
         match of.open_ledger().and_then(|ledger| ledger.get(job.0, job.1).copied()) {

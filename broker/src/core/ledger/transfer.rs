@@ -6,7 +6,7 @@
 //!   message is leased but not returned. Otherwise a consumer would always get it first, and a busy
 //!   message group would never move.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Ledger;
 use super::lease::LeaseTerms;
@@ -114,11 +114,13 @@ impl Ledger {
     /// Leases the jobs near the end of a snooze that `waits` accepts, by offset and pop time.
     ///
     /// At the end of each snooze, a worker would get such a job first, and snooze it again.
+    /// It also leases the snoozed jobs at the offsets `parents`, whose wait has no known end.
     pub(in crate::core) fn reserve_for_transfer(
         &mut self,
         args: TransferArgs,
         reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
+        parents: &[u64],
         waits: impl Fn(u64, i64) -> bool,
     ) {
         let args = TransferArgs { now_ms: self.tick(args.now_ms), ..args };
@@ -130,8 +132,9 @@ impl Ledger {
                 && !lease.is_live(args.now_ms + EARLY_MS)
                 && waits(*offset, lease.pop_time_ms)
         });
-        let rows: Vec<_> =
-            rows.take(args.scan_max).map(|(offset, lease)| (offset, *lease)).collect();
+        let parents = parents.iter().filter_map(|offset| Some((*offset, queue.get(*offset)?)));
+        let rows = rows.take(args.scan_max).chain(parents);
+        let rows: BTreeMap<_, _> = rows.map(|(offset, lease)| (offset, *lease)).collect();
         let (blocked, leased) = (HashMap::new(), Vec::new());
         let mut scan = TransferScan { args, reader, changes, blocked, examined: 0, leased };
         for (offset, lease) in rows {

@@ -5,6 +5,7 @@
 //! - `update`, `shrink`, `delete`, `job_queues`: topics and groups
 //! - `reset`, `lite_reset`, `cancel`: a group's position, and single jobs
 //! - `redrive`, `dismiss`, `stranded`: dead letters, and retries that nobody reads
+//! - `joins`: jobs that wait for their children
 //! - `transfer`: the messages of a draining broker
 //! - `check`: judges a change without making it
 
@@ -14,6 +15,7 @@ mod check;
 mod delete;
 mod dismiss;
 mod job_queues;
+pub(crate) mod joins;
 pub(crate) mod lite_reset;
 pub(crate) mod redrive;
 pub(crate) mod reset;

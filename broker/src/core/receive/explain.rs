@@ -171,12 +171,14 @@ impl<'a> GroupView<'a> {
         let mut ledger = group_topic.open_ledger()?;
         let unread = receiver.unread_by_queue(&ledger, group, topic);
         let mut counts = Counts::default();
-        let waiting = self.survey(&resolved, &allowance, &mut ledger, |ledger, source, survey| {
-            let now_ms = receiver.state.now();
-            counts = receiver.count_with(ledger, now_ms, group, topic, &unread);
-            let unread = |queue| unread.get(&queue).map_or(0, |it| it.end - it.start);
-            ledger.explain(now_ms, source, survey, unread);
-        });
+        let mut waiting =
+            self.survey(&resolved, &allowance, &mut ledger, |ledger, source, survey| {
+                let now_ms = receiver.state.now();
+                counts = receiver.count_with(ledger, now_ms, group, topic, &unread);
+                let unread = |queue| unread.get(&queue).map_or(0, |it| it.end - it.start);
+                ledger.explain(now_ms, source, survey, unread);
+            });
+        waiting.count_as_parents(receiver.state.waiting_parents(group_topic, &ledger).len() as u64);
         Some(TopicWaiting { topic: resolved.topic, counts, waiting })
     }
 
@@ -188,9 +190,15 @@ impl<'a> GroupView<'a> {
         let now_ms = self.receiver.state.now();
         let (resolved, allowance) = self.admit(group_topic)?;
         let mut ledger = group_topic.open_ledger()?;
-        Some(self.survey(&resolved, &allowance, &mut ledger, |ledger, source, survey| {
-            ledger.explain_one(now_ms, source, survey, message);
-        }))
+        let mut waiting =
+            self.survey(&resolved, &allowance, &mut ledger, |ledger, source, survey| {
+                ledger.explain_one(now_ms, source, survey, message);
+            });
+        if waiting.count("retry_delay") > 0 {
+            let parents = self.receiver.state.waiting_parents(group_topic, &ledger);
+            waiting.count_as_parents(parents.contains(&(message.queue, message.offset)).into());
+        }
+        Some(waiting)
     }
 
     /// Asks admission about a topic, unless it was deleted. No ledger may be locked.

@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 
+use crate::rows::join::JOIN_TOPIC;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::job::results;
@@ -81,7 +82,7 @@ impl Retention<'_> {
 
     /// Returns the position of the first other message that a truncation would drop.
     fn first_to_keep(&self) -> Result<u64, StoreError> {
-        let mut of_queues = HashSet::new();
+        let mut of_queues = HashSet::from([JOIN_TOPIC.to_owned()]);
         for topic in self.retainer.state.catalog.topics() {
             if is_queue_topic(&topic.config.attributes) {
                 let name = &topic.config.topic_name;

@@ -4,6 +4,7 @@ use super::{Retainer, policy};
 use crate::core::ledger::Lease;
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::group_topic::GroupTopic;
+use crate::rows::join::JOIN_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Pins, QueueKey, StoreError};
 
@@ -117,6 +118,9 @@ impl Retainer {
 
     /// Returns the pins of a topic, with an entry for each queue that has open rows.
     pub(super) fn pins_of(&self, topic: &TopicInfo, keep: PinScope) -> Pins {
+        if topic.config.topic_name == JOIN_TOPIC {
+            return self.state.join_pins(topic.id);
+        }
         let mut pins = Pins::new();
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let kept = if keeps_unfinished(&topic.config) { queues.cast_unsigned() } else { 0 };

@@ -52,7 +52,7 @@ pub(super) struct Edit<'a> {
     changes: &'a mut Vec<LedgerChange>,
     unblocked: &'a mut Vec<u32>,
     revoked: Vec<DeliveryKey>,
-    ends: Option<Box<Ends>>,
+    pub(super) ends: Option<Box<Ends>>,
     pub(super) has_ends: bool,
     has_releases: bool,
     has_deaths: bool,

@@ -184,15 +184,21 @@ impl Settler {
             info!(group, messages = letters.len(), "moved messages to the dead-letter topic");
             by_topic.push((dlq_topic(group), letters));
         }
+        let mut children = Vec::new();
         if has_results && !ended.is_empty() {
             let topic = results::topic(group);
             let (now, shift) = (self.state.date(), self.state.date_shift());
-            let encoded =
-                ended.into_iter().filter_map(|end| self.encode_result(&topic, end, now, shift));
+            let encoded = ended
+                .into_iter()
+                .filter_map(|end| self.encode_result(&topic, end, (now, shift), &mut children));
             let messages = encoded.map(|message| (message, None)).collect();
             by_topic.push((topic, messages));
         }
-        self.append_and_submit(&mut self.state.catalog.writer(), by_topic, rows)
+        let commit = self.append_and_submit(&mut self.state.catalog.writer(), by_topic, rows);
+        if !children.is_empty() {
+            self.state.joins.announce(children);
+        }
+        commit
     }
 
     /// Ends and counts the job of a letter, if it has one, and encodes the letter.

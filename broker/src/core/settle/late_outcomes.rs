@@ -108,6 +108,7 @@ impl Settler {
         let mut note = records.last_note().clone();
         note.set_succeeded(pop_time_ms, state.date());
         let mut messages = Vec::new();
+        let mut children = Vec::new();
         let has_result = of.notes.keeps_results();
         if has_result {
             let Some(message) = state.job_message(of.topic, job).await? else { return Ok(false) };
@@ -122,7 +123,12 @@ impl Settler {
                 cancellation: Vec::new(),
             };
             let topic = results::topic(&of.group_name);
-            let result = self.encode_result(&topic, result, state.date(), state.date_shift());
+            let result = self.encode_result(
+                &topic,
+                result,
+                (state.date(), state.date_shift()),
+                &mut children,
+            );
             messages.extend(result.map(|result| (topic, vec![(result, None)])));
         }
         let commit = {
@@ -145,6 +151,9 @@ impl Settler {
             of.notes.mark_succeeded(&mut unmarked, &mut batch);
             self.append_and_submit(&mut writer, messages, batch)
         };
+        if !children.is_empty() {
+            state.joins.announce(children);
+        }
         commit.done().await?;
         let group = &of.group_name;
         tracing::info!(group, offset = letter.offset, "a late ack has withdrawn a dead letter");

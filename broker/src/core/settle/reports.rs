@@ -195,7 +195,12 @@ impl Settler {
 
     fn check_report(&self, of: &GroupTopic, report: &Report) -> Result<(), BrokerError> {
         report.check().map_err(invalid)?;
-        let max = limits::INVISIBLE_MS_MAX;
+        let is_snooze = matches!(report.outcome, JobOutcome::Snooze { .. });
+        let max = if is_snooze {
+            waybill_protocol::internal::job_queue::DELAY_MAX_MS
+        } else {
+            limits::INVISIBLE_MS_MAX
+        };
         if let Some(ms) = report.outcome.duration_ms().filter(|ms| !(0..=max).contains(ms)) {
             return Err(invalid(format!("the duration is {ms} ms, expected 0 to {max}")));
         }

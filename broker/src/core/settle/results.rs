@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
+use waybill_protocol::internal::joins::PARENT;
 use waybill_protocol::job::{JobState, results};
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::validate_topic;
@@ -17,6 +18,7 @@ use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::ends::{OUTCOMES_PROPERTY, keeps_results};
 use crate::core::state::create::topic_config;
 use crate::core::state::job_message::add_if_it_fits;
+use crate::core::state::joins::Hint;
 use crate::error::BrokerError;
 use crate::rows::cancellations::{CANCELLATION, key_text};
 use crate::rows::group::GroupInfo;
@@ -87,13 +89,14 @@ impl Settler {
 
     /// Returns `None` for a damaged job, and for one that is itself a result of the group.
     ///
-    /// `now` is the date, and `shift` turns lease times into dates.
+    /// `now` is the date, and `shift` turns lease times into dates. The child of a join is added to
+    /// `children`.
     pub(super) fn encode_result(
         &self,
         topic: &str,
         end: JobResult,
-        now: i64,
-        shift: i64,
+        (now, shift): (i64, i64),
+        children: &mut Vec<Hint>,
     ) -> Option<EncodedMessage> {
         let job = Envelope::of(&end.payload)?;
         if job.topic == topic {
@@ -134,6 +137,9 @@ impl Settler {
         for (name, value) in properties::iter(&job.properties) {
             if let Some(name) = name_in_result(name) {
                 add_if_it_fits(&mut raw, name, value);
+                if name == PARENT {
+                    children.push((job.topic.to_owned(), job_id.clone()));
+                }
             }
         }
         let attempts: SmallVec<[_; 2]> = end.note.history.iter().map(|it| &it.facts).collect();

@@ -145,6 +145,9 @@ impl Edit<'_> {
             return effect;
         }
         let ends = self.ends();
+        if state.joins.is_used() {
+            state.end_joins(of, job, &mut ends.rows);
+        }
         if let Some(Statement { report, message: Some(message), .. }) = statement {
             let mut note = of.notes.get(&state.store, job);
             state.note_attempt(&mut note, lease, Some(now_ms));
@@ -223,6 +226,17 @@ impl Edit<'_> {
         }
         let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
         let position = message.map_or(0, |it| it.entry.position);
+        if let Some(message) = message
+            && end == ForcedEnd::Cancel
+        {
+            let rows = &mut self.ends.get_or_insert_default().rows;
+            settler.state.cancel_joins(
+                (of, self.ledger),
+                message,
+                note.checkpoint.as_deref(),
+                rows,
+            );
+        }
         let ends = self.ends();
         if let ForcedEnd::Expire { dead_letter } = end {
             of.notes.put(job, JobNote { cancelled_ms: Some(now_ms), ..note }, &mut ends.rows);
@@ -269,6 +283,9 @@ impl Edit<'_> {
         let note = of.notes.get(&settler.state.store, job);
         let end = NewEnd::Transfer { note: if was_delivered { Some(&note) } else { None } };
         of.notes.end_job(job, end, &mut self.ends().rows);
+        if settler.state.joins.is_used() {
+            settler.state.end_joins(of, job, &mut self.ends().rows);
+        }
         effect
     }
 

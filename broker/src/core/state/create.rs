@@ -107,7 +107,9 @@ impl State {
         &self,
         fresh: TopicConfig,
     ) -> Result<Arc<TopicInfo>, BrokerError> {
-        check_topic_name(&fresh.topic_name)?;
+        if fresh.topic_name != crate::rows::join::JOIN_TOPIC {
+            check_topic_name(&fresh.topic_name)?;
+        }
         self.store.admit(Admit::State)?;
         let (info, commit) = {
             let mut writer = self.catalog.writer();

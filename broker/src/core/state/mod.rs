@@ -13,6 +13,7 @@
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `undue`, `journal`, `group_copies`: facts about single messages
+//! - `joins`: the jobs that wait for their children
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
 
@@ -34,6 +35,7 @@ pub(crate) mod holders;
 mod implicit;
 pub(crate) mod job_message;
 pub(crate) mod job_stats;
+pub(crate) mod joins;
 pub(crate) mod journal;
 pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
@@ -105,6 +107,7 @@ pub struct State {
     pub(super) holders: Holders,
     pub(super) journal: Journal,
     pub(super) notes: AllNotes,
+    pub(super) joins: joins::Joins,
     pub(super) suspects: Suspects,
     /// `maxRetryingMessages` while it is reached, and otherwise 0.
     retry_backlog: AtomicU32,
@@ -151,6 +154,7 @@ impl State {
             journal: Journal::new(lease_clock.now()),
             redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
             notes: AllNotes::default(),
+            joins: joins::Joins::default(),
             config,
             clock,
             lease_clock,

@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod joins;
 
 use crate::support::{Got, Rig};
 use serde_json::{Value, json};
@@ -256,6 +257,8 @@ async fn row(code: i32) -> bool {
             Box::pin(crate::transfer::each_group_gets_only_its_unfinished_messages()).await
         }
         own::READ_SCHEDULES..=own::SHARE_SCHEDULES => crate::schedules::cluster::answer().await,
+        own::JOIN_CHILDREN => Box::pin(crate::jobs::model::joins::live(0)).await,
+        own::SHARE_JOINS => joins::case(&rig).await,
         own::SHARE_READERS => {
             rig.group("far").await;
             rig.topic("never-read", 1).await;

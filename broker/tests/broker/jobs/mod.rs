@@ -4,7 +4,7 @@ mod causes;
 mod costs;
 mod ends;
 mod marks;
-mod model;
+pub(crate) mod model;
 mod notes;
 mod reports;
 pub(crate) mod stalls;

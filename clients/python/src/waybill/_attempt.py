@@ -29,7 +29,6 @@ T = TypeVar("T")
 ROLLOUT_S, UNKNOWN_SNOOZE_S = 600, 10
 UNKNOWN_LOGGED_MAX = 100
 UNTAGGED = "function '' (the job has no tag, and the tag names the function)"
-PARENT_CHECK_S = 5
 # The server hangs up on a far larger request, which would look like an outage.
 RESULT_BYTES = 4 << 20
 
@@ -50,7 +49,6 @@ class Attempt:
         self._tag = self._message.tag
         self._cancellable: asyncio.Task[Any] | None = None
         self._interruptible: Interruptible | None = None
-        self._parent_watch: asyncio.Task[None] | None = None
         self._logged: BaseException | None = None
 
     def __str__(self) -> str:
@@ -92,8 +90,6 @@ class Attempt:
             self.is_hung = self.is_stuck = False
             self._logged = None
             self.delivery.end()
-            if self._parent_watch:
-                self._parent_watch.cancel()
 
     async def report(self, kind: Report, fields: Fields) -> None:
         """Repeats an outcome until it is answered. One that cannot be stored fails the job."""
@@ -113,9 +109,6 @@ class Attempt:
 
     async def _call(self, function: Definition[Any], threads: Threads) -> Outcome | None:
         job, properties = self.job, self._message.properties
-        if _join.PARENT in properties:
-            await self._check_parent()
-            self._parent_watch = asyncio.create_task(self._watch_parent())
         if job._stopping:
             raise Stopped(job._stopping)
         if TICK_PROPERTY in properties:
@@ -187,16 +180,6 @@ class Attempt:
         finally:
             self._cancellable = None
 
-    async def _check_parent(self) -> None:
-        """A parent that a command cancels never runs again, so it cannot tell its children."""
-        if await _join.cancel_orphan(self.delivery.channel, self._message):
-            self.stop("cancelled")
-
-    async def _watch_parent(self) -> None:
-        while not self.job._stopping:
-            await asyncio.sleep(PARENT_CHECK_S)
-            await self._check_parent()
-
     async def _hand_over_tick(self, registry: Registry) -> Outcome:
         """Lets the server send the jobs that a tick of 0.4.0 still stands for."""
         tick = decode(self._message.body or "")
@@ -248,9 +231,6 @@ class Attempt:
         self._log_failure(error)
         if self.on_error and not isinstance(meaning, Snooze):
             self.on_error(error)
-        if self.awaits_children and meaning is not error:
-            # Another join of the same task group may have gone on after this one's snooze.
-            return "nack", nack_for(meaning) | {"checkpoint": self.delivery.checkpoint.text()}
         return "nack", nack_for(meaning)
 
 

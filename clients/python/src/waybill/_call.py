@@ -5,6 +5,7 @@ import functools
 import inspect
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 from ._channel import Channel, QueueSpec
 from ._client import Client
@@ -14,6 +15,9 @@ from ._signature import Signature, UnknownArgument
 from ._wire import Fields
 
 R = TypeVar("R", covariant=True)
+
+# By queue and name. A later run of a parent may make no call of a child's function.
+definitions: "WeakValueDictionary[tuple[str, str], Definition[Any]]" = WeakValueDictionary()
 
 
 class Definition(Generic[R]):
@@ -32,6 +36,7 @@ class Definition(Generic[R]):
         self._name = signature.name
         self._is_async = inspect.iscoroutinefunction(handler)
         self._fields: Fields = {"tag": self._name}
+        definitions[queue.name, self._name] = self
 
     def _channel(self, is_blocking: bool) -> Channel:
         return self._client._channel(self._queue, is_blocking)
@@ -56,6 +61,17 @@ class Definition(Generic[R]):
             key: text for key, text in properties.items() if not key.startswith(METADATA_PREFIX)
         }
         message["properties"] = others | write_metadata(send.metadata)
+
+
+class Relative(Definition[Any]):
+    """Stands for the function of a child, of which a parent needs only the type of the result."""
+
+    def __init__(self, channel: Channel, queue: str, signature: Signature) -> None:
+        self._neighbour, self._queue = channel, QueueSpec(queue)
+        self._signature, self._name = signature, signature.name
+
+    def _channel(self, is_blocking: bool) -> Channel:
+        return self._neighbour.twin(is_blocking).sibling(self._queue.name)
 
 
 class Call(Generic[R]):

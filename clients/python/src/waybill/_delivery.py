@@ -21,6 +21,10 @@ class Delivery:
         # Taken out, so that the next checkpoint removes it.
         self.unknown_since: int | None = self.checkpoint.state.pop("unknownSince", None)
         self.is_over = False
+        # A hash of the calls of each join in this run, and the names of the unfinished ones.
+        self.joins: dict[str, int] = {}
+        self.awaited: list[str] = []
+        self.joins_in_flight: set[asyncio.Future[None]] = set()
         # With a cell, the worker's keeper sends the progress. Otherwise this event loop does.
         self.cell: Cell | None = None
         self._owns_cell = True

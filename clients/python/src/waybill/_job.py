@@ -9,12 +9,15 @@ from typing import Any, TypeVar
 
 from . import _join
 from ._board import Progress
-from ._call import Call, check_call
+from ._call import Call, Definition, Relative, check_call, definitions
+from ._channel import Channel
 from ._codec import Checkpoint
 from ._delivery import Delivery
+from ._distant_join import DistantJoin, is_distant
 from ._hooks import read_metadata
 from ._outcomes import Stopped, describe
 from ._run import EndedRun, Run
+from ._signature import Signature
 from ._transport import block
 from ._wire import Fields, check_name, log, printable
 from ._wire import StopReason as StopReason
@@ -117,8 +120,8 @@ class Job:
     def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
         """Sends each call once, and returns these children when all have ended.
 
-        Until then it snoozes this job, whose function later runs again from its top and must make
-        the same calls. `name` tells the joins of one job apart.
+        Until then it snoozes this job, whose function later runs again from its top. That run gets
+        the same children, whatever calls it passes. `name` tells the joins of one job apart.
         """
         return block(self._gather(name, list(calls), is_blocking=True))
 
@@ -133,17 +136,38 @@ class Job:
             raise Stopped(self.stopping)
 
     async def _gather(self, name: str, calls: list[Call[R]], is_blocking: bool) -> list[Run[R]]:
-        ids = _join.child_ids(self.id, check_name(name), len(calls))
+        check_name(name)
         for call in calls:
             check_call(call)
         _join.check(calls)
-        children = dict(zip(ids, calls, strict=True))
-        if self._delivery and calls:
-            join = _join.Join(self._delivery, name, children, is_blocking)
-            ends = await join.run(lambda: self._store(is_blocking))
-        else:
-            ends = {id: await self._run_here(id, it, is_blocking) for id, it in children.items()}
-        return [EndedRun(call._function, id, ends[id]) for id, call in children.items()]
+        if not self._delivery:
+            children = {_join.child_id(self.id, name, at): call for at, call in enumerate(calls)}
+            return [
+                EndedRun(call._function, id, await self._run_here(id, call, is_blocking))
+                for id, call in children.items()
+            ]
+        if calls and self.stopping:
+            raise Stopped(self.stopping)
+        join: _join.Join | DistantJoin
+        try:
+            if is_distant(self._delivery, calls, is_blocking):
+                join = DistantJoin(self._delivery, name, calls, is_blocking)
+                ends = await join.run(lambda: self._store(is_blocking))
+            else:
+                join = _join.Join(self._delivery, name, calls, is_blocking)
+                ends = await join.run()
+        except Stopped as stop:
+            self.stopping = self.stopping or stop.args[0]
+            raise
+        functions = {call._function._name: call._function for call in calls}
+        runs: list[Run[R]] = []
+        for index, end in enumerate(ends):
+            # An end that an older library has saved has no tag.
+            tag = end.get("tag") or (calls[index]._function._name if index < len(calls) else "")
+            if tag not in functions:
+                functions[tag] = relative(join.channel, end["topic"], tag)
+            runs.append(EndedRun(functions[tag], end["messageId"], end))
+        return runs
 
     async def _run_here(self, id: str, call: Call[R], is_blocking: bool) -> Fields:
         child = Job(
@@ -160,6 +184,15 @@ class Job:
             return end | {"state": "succeeded", "result": text}
         except Exception as error:
             return end | {"state": "failed", "error": describe(error)}
+
+
+def relative(channel: Channel, queue: str, tag: str) -> Definition[Any]:
+    """Returns the function of a child that this run of its parent has not called."""
+
+    def untyped(job: Job) -> Any: ...
+
+    known = definitions.get((queue, tag))
+    return Relative(channel, queue, known._signature if known else Signature(untyped, tag, Job))
 
 
 @functools.cache  # once for each function

@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Generator
 from typing import Generic, TypeVar, cast
 
-from . import _arrival, _join, _manage
+from . import _arrival, _manage
 from ._call import Definition
 from ._channel import Channel
 from ._codec import as_json
@@ -100,7 +100,7 @@ class Run(Generic[R]):
         return await _manage.end_delay(await self._arrived(is_blocking), self.id)
 
     async def _cancel(self, is_blocking: bool) -> bool:
-        return await _join.cancel(await self._arrived(is_blocking), self.id)
+        return bool(await (await self._arrived(is_blocking)).cancel(self.id))
 
     async def _status(self, with_arguments: bool, is_blocking: bool) -> Status:
         channel = await self._arrived(is_blocking)

@@ -19,6 +19,12 @@ super::row::reasons! {
         needs_worker: false,
         until: until_ms,
     }
+    Children => {
+        label: "children",
+        sentence: "the children of a join have not all ended",
+        remedy: "Let them finish, or cancel the parent. Its status names their queue.",
+        needs_worker: false,
+    }
     MessageGroup => {
         label: "message_group",
         sentence: "an earlier message of the same message group or lite topic is unfinished",

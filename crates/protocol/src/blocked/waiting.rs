@@ -83,6 +83,17 @@ impl Waiting {
         wanted.map(|known| known.count).fold(0, u64::saturating_add)
     }
 
+    /// Gives up to `count` of the snoozed jobs the reason [`Blocked::Children`].
+    pub fn count_as_parents(&mut self, count: u64) {
+        let is_delay =
+            |known: &&mut ReasonCount| matches!(known.reason, Blocked::RetryDelay { .. });
+        let Some(delayed) = self.reasons.iter_mut().find(is_delay) else { return };
+        let count = count.min(delayed.count);
+        delayed.count -= count;
+        self.reasons.retain(|known| known.count > 0);
+        self.add(Blocked::Children, count);
+    }
+
     /// Counts the jobs with a matching reason as deliverable.
     pub(super) fn unblock(&mut self, matches: impl Fn(&Blocked) -> bool) {
         self.deliverable = self.deliverable.saturating_add(self.sum(&matches));

@@ -5,6 +5,7 @@ pub mod exits;
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
+pub mod joins;
 pub mod loopback;
 pub mod members;
 pub mod pools;

@@ -32,6 +32,20 @@ pub struct Attempt {
     pub error: Option<String>,
 }
 
+/// A join whose children a job waits for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AwaitedJoin {
+    /// Its name.
+    pub name: String,
+    /// The job queue of the children, without its namespace.
+    pub queue: String,
+    /// Their number.
+    pub count: u32,
+    /// The number of those that have ended.
+    pub ended: u32,
+}
+
 /// A status with the job's past. Its JSON is also that of a [`JobStatus`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -46,6 +60,9 @@ pub struct JobRecord {
     /// The time since which every worker has left the job to others, for lack of its function.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<i64>,
+    /// The joins that end its snooze, as soon as all children of one have ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waits_for: Vec<AwaitedJoin>,
     /// The tag of its message. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
@@ -101,6 +118,7 @@ impl JobRecord {
         for attempt in &mut self.history {
             (attempt.worker, attempt.error) = (None, None);
         }
+        self.waits_for.clear();
         Self { status: self.status.without_details(), key_held_by: Vec::new(), ..self }
     }
 }

@@ -273,6 +273,8 @@ requests! {
     /// Applies the reports of workers. Header: consumerGroup, topic. Body: `ReportBatch`.
     /// Response: `ReportAnswers`.
     REPORT_JOBS = 200971:             Consume,      Never,       Read,    [];
+    /// Begins, reads or awaits a join. Header: consumerGroup, topic. Body: `JoinRequest`.
+    JOIN_CHILDREN = 200955:           SuperUser,    Never,       Read,    [];
     /// Returns a `JobStatus`, or QUERY_NOT_FOUND. Header: consumerGroup, topic, and messageId or
     /// key; optionally waitMs.
     JOB_STATUS = 200972:              Consume,      Never,       Read,    [polls];
@@ -318,6 +320,8 @@ requests! {
     STORE_TRANSFERRED = 200951:       SuperUser,    Never,       Read,    [];
     /// Asks another broker for the first sends with some deduplication keys. JSON bodies.
     FIND_FIRST_SENDS = 200970:        SuperUser,    Never,       Read,    [];
+    /// Tells a broker of children that have ended or are cancelled, or gives it a join. JSON body.
+    SHARE_JOINS = 200956:             SuperUser,    Never,       Read,    [];
     /// Tells a broker of groups that read at other brokers, and lists those that read at this
     /// one. Body and response: JSON `{"topic":["group",…],…}`.
     SHARE_READERS = 200952:           SuperUser,    Never,       Read,    [];

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::job::JobState;
 
-use super::Progress;
+use super::{AwaitedJoin, Progress};
 
 /// The status of a job. What workers have written needs the right on the group or on its results.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -22,6 +22,9 @@ pub struct Job {
     /// The time since which every worker has left it to others, for lack of its function.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<i64>,
+    /// The joins whose children a snoozed job waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<Vec<AwaitedJoin>>,
     /// `skipped` if it has `failed` without an outcome; `unknown` if its result may be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

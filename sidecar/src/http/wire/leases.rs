@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ErrorDetail, Malformed};
+use super::{ErrorDetail, Malformed, Until};
 
 /// Says that a job has succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +38,9 @@ pub struct Nack {
     /// False puts the job off without using an attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<bool>,
+    /// Snoozes the job until this holds. `delayMs` is then the longest wait, by default 366 days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Box<Until>>,
     /// False makes the job a dead letter at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,

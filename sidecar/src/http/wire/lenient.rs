@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Error, Map, Result, Value, from_value};
 
-use super::{Ack, Entries, Extend, Message, Messages, Nack, Progress, ScheduleSettings};
+use super::{Ack, Entries, Extend, Join, Message, Messages, Nack, Progress, ScheduleSettings};
 
 /// Fields of printed messages that describe an earlier send, and that a copy does not keep.
 const OF_EARLIER_SEND: [&str; 8] = [
@@ -68,6 +68,21 @@ impl Lenient for ScheduleSettings {
     }
 }
 
+impl Lenient for Join {
+    fn read(json: &str) -> Result<Self> {
+        let mut fields = Map::new();
+        let mut children = None;
+        for (name, value) in members(json)? {
+            if name == "children" && value.starts_with('[') {
+                children = Some(items(value, "children")?);
+            } else {
+                fields.insert(name, serde_json::from_str(value)?);
+            }
+        }
+        Ok(Self { children, ..from_value(fields.into())? })
+    }
+}
+
 impl<T: Lenient + Default> Lenient for Entries<T> {
     fn read(json: &str) -> Result<Self> {
         let List { items, partial, malformed } = list(json, "entries")?;
@@ -110,6 +125,13 @@ fn list<T: Lenient + Default>(json: &str, name: &'static str) -> Result<List<T>>
     Ok(list)
 }
 
+/// Reads the array in the field `name`.
+fn items<T: Lenient>(array: &str, name: &str) -> Result<Vec<T>> {
+    let items = parts(array).into_iter().map(T::read).enumerate();
+    let located = |index, error| Error::custom(format!("{error}, in {name}[{index}]"));
+    items.map(|(index, item)| item.map_err(|error| located(index, error))).collect()
+}
+
 /// Gives each field of an object the type that `Deserialize` expects.
 fn fields(json: &str) -> Result<Map<String, Value>> {
     let mut fields = Map::new();
@@ -121,6 +143,7 @@ fn fields(json: &str) -> Result<Map<String, Value>> {
             }
             "keys" => vec![text(value)?].into(),
             "properties" => properties(value)?.into(),
+            "until" => serde_json::from_str(value)?,
             "progress" => serde_json::to_value(progress(value))?,
             "priority" | "delayMs" | "deliverAt" | "expireAfterMs" | "expireAt" | "invisibleMs" => {
                 let wrong = || Error::custom(format!("{name} is not a whole number from 0"));

@@ -4,6 +4,7 @@
 
 mod job_sets;
 mod jobs;
+mod joins;
 mod leases;
 mod lenient;
 mod messages;
@@ -22,6 +23,7 @@ pub use self::job_sets::{
     UnavailableBroker,
 };
 pub use self::jobs::{Attempt, Job, JobMessage, Recall, RecallAnswer};
+pub use self::joins::{AwaitedJoin, Join, JoinAnswer, JoinState, Until};
 pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
 pub use self::lenient::{Lenient, Malformed};
 pub use self::messages::{

@@ -39,11 +39,20 @@ impl Client {
         Some(serde_json::from_value(answer).expect("a status"))
     }
 
-    /// Returns the answer to a call that succeeds. Each call goes to any sidecar.
     async fn call(&self, path: &str, body: Option<Value>) -> Option<Value> {
+        self.call_method(if body.is_some() { "POST" } else { "GET" }, path, body).await
+    }
+
+    /// Returns the answer to a call that succeeds. Each call goes to any sidecar.
+    pub(crate) async fn call_method(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<Value>,
+    ) -> Option<Value> {
         let sidecar = self.sim.rng().pick(&self.sidecars).clone();
         let request = http::Request::builder()
-            .method(if body.is_some() { "POST" } else { "GET" })
+            .method(method)
             .uri(format!("http://sidecar/v1/{path}"))
             .header("content-type", "application/json")
             .body(Body::new(body.map(|it| it.to_string()).unwrap_or_default()))

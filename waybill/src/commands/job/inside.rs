@@ -155,7 +155,7 @@ impl Command {
     }
 }
 
-fn token() -> Result<String, Failure> {
+pub(super) fn token() -> Result<String, Failure> {
     let token = std::env::var(DELIVERY).unwrap_or_default();
     if token.is_empty() {
         return Err(Failure::usage(format!("{DELIVERY} is not set, so this is not inside a job"))
@@ -193,25 +193,38 @@ async fn send_through_outage(
     report: &Report,
 ) -> Result<bool, Failure> {
     let is_optional = report.progress.is_some() && !report.outcome.ends_delivery();
+    if !is_optional {
+        return through_outage(endpoint, async |client| send(client, token, report).await)
+            .await
+            .map(|()| true);
+    }
+    let failure = match Client::connect(endpoint, "job", 0).await {
+        Err(unreachable) => unreachable,
+        Ok(client) => match send(&client, token, report).await {
+            Ok(()) => return Ok(true),
+            Err(error) if error.is(Code::InvalidReceiptHandle) => return Err(refusal(error)),
+            Err(error) => error.into(),
+        },
+    };
+    output::note(&format!("the progress is not reported: {}", failure.message()));
+    Ok(false)
+}
+
+/// Repeats a call about a delivery until it is answered.
+pub(super) async fn through_outage<T>(
+    endpoint: &str,
+    call: impl AsyncFn(&Client) -> Result<T, CallError>,
+) -> Result<T, Failure> {
     let began = Instant::now();
     let mut has_warned = false;
     loop {
         let failure = match Client::connect(endpoint, "job", 0).await {
             Err(unreachable) => unreachable,
-            Ok(client) => match send(&client, token, report).await {
-                Ok(()) => return Ok(true),
+            Ok(client) => match call(&client).await {
                 Err(error) if error.is_outage() => error.into(),
-                Err(error) if error.is(Code::InvalidReceiptHandle) => {
-                    return Err(Failure::from(error).hint("stop the job: its delivery has ended"));
-                }
-                Err(error) if is_optional => error.into(),
-                Err(error) => return Err(error.into()),
+                answer => return answer.map_err(refusal),
             },
         };
-        if is_optional {
-            output::note(&format!("the progress is not reported: {}", failure.message()));
-            return Ok(false);
-        }
         if began.elapsed() >= OUTAGE_MAX {
             return Err(failure);
         }
@@ -220,6 +233,13 @@ async fn send_through_outage(
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+fn refusal(error: CallError) -> Failure {
+    if error.is(Code::InvalidReceiptHandle) {
+        return Failure::from(error).hint("stop the job: its delivery has ended");
+    }
+    error.into()
 }
 
 /// Puts no job off at an older broker, where the worker's ack of exit code 0 would then finish it.

@@ -106,6 +106,10 @@ fn card_of(visit: &Visit, broker: &str, group: &str, record: &JobRecord) -> Mark
             @if let Some(worker) = &job.worker { dt { "Worker" } dd { (client_link(worker)) } }
             @for (label, at) in times { @if let Some(at) = at { dt { (label) } dd { (time(at)) } } }
             @if job.progress.is_some() { dt { "Progress" } dd { (progress(job.progress.as_ref())) } }
+            @for join in &record.waits_for {
+                dt { "Waits for" }
+                dd { "Its children " (printable(&join.name)) " in " (printable(&join.queue)) }
+            }
             @if let Some(text) = &job.checkpoint { dt { "Checkpoint" } dd { (lines(text)) } }
             @if let Some(text) = &job.error { dt { "Last error" } dd { (lines(text)) } }
             @if let Some(bytes) = &job.result { dt { "Result" } dd { (result(group, job, bytes)) } }

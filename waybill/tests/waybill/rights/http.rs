@@ -67,7 +67,7 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
         "send" | "sendRaw" => (json!({ "body": "x" }), senders),
         "sendBatch" => (json!({ "messages": [{ "body": "x" }] }), senders),
         "receive" => (json!({ "waitMs": 0 }), consumers),
-        "ack" | "nack" | "cancel" | "cancelByKey" => (json!({}), consumers),
+        "ack" | "nack" | "join" | "cancel" | "cancelByKey" => (json!({}), consumers),
         "ackBatch" | "nackBatch" => {
             (json!({ "entries": [{ "receiptHandle": handle }] }), consumers)
         }
@@ -152,6 +152,8 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             let expected = match name {
                 "receiveFromQueues" => expected.or(Some("TOPIC_NOT_FOUND")),
                 _ if name.contains("Schedule") => expected.or(Some("TOPIC_NOT_FOUND")),
+                // Only the job of a job queue can have children.
+                "join" => expected.or(Some("BAD_REQUEST")),
                 _ => expected,
             };
             let entry = answer.pointer("/results/0").unwrap_or(&answer);

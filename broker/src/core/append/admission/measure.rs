@@ -91,7 +91,9 @@ impl Appender {
         let (delayed, cancelled) = scans.delayed.map(|scan| scan.found).unwrap_or_default();
         let unfinished =
             queued.unfinished.plus(delayed.scaled_to(parked.saturating_sub(cancelled)));
-        let ended_bytes = queued.ended_bytes + scans.failed.map_or(0, |scan| scan.found);
+        let ended_bytes = queued.ended_bytes
+            + scans.failed.map_or(0, |scan| scan.found)
+            + self.state.joins.lock().bytes_of(topic.id);
         meter.tally.lock().adopt(Measurement { unfinished, ended_bytes, ..queued }, seen);
         Ok(())
     }

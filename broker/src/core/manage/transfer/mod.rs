@@ -2,6 +2,7 @@
 //!
 //! - `outgoing`: finds the messages, sends them and ends them here
 //! - `incoming`: stores them at the other broker
+//! - `joins`: sends the joins of a job ahead of it
 //! - `lite`: chooses the messages of a lite group
 //! - `readers`: the groups that get copies
 //!
@@ -14,8 +15,10 @@
 //! - A queue moves in offset order into one queue, which depends only on the list of targets.
 //! - Leased messages and open transactions stay until they end.
 //! - A job that has snoozed with a progress waits for others. It moves in its last minute.
+//! - A job that waits for its children moves at once. It runs once more there, and snoozes again.
 
 mod incoming;
+mod joins;
 mod lite;
 mod outgoing;
 mod readers;
@@ -26,6 +29,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
+pub(crate) use self::joins::JoinShipment;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;

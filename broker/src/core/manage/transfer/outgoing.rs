@@ -5,20 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::Instant;
 use tracing::{error, info};
 use waybill_net::remoting::Transport;
 use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
-use waybill_protocol::names::is_system_topic;
+use waybill_protocol::names::{DLQ_PREFIX, is_system_topic};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, response};
 
-use super::{Destination, Shipment, TRANSFER_HOLDER};
+use super::{Destination, JoinShipment, Shipment, TRANSFER_HOLDER};
 use crate::core::append::delay::deliver::readable;
+use crate::core::ends::Job;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
 use crate::core::manage::Manager;
+use crate::core::manage::joins::PeerMessage;
 use crate::core::settle::outcome::Outcome;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -40,6 +43,8 @@ const SHIPMENT_TIMEOUT: Duration = Duration::from_secs(15);
 const INVISIBLE_MS: i64 = 30_000;
 /// Open rows per queue up to which a transfer reads on behind blocked message groups.
 const ROWS_MAX: usize = 10_000;
+/// The joins that are sent side by side, so that the target commits them together.
+const JOINS_AT_ONCE: usize = 8;
 
 /// The work of one request.
 struct Transfer<'a> {
@@ -127,6 +132,25 @@ impl Manager {
         leases.iter().enumerate().filter_map(note).collect()
     }
 
+    /// Sends a join, and then each of its parts.
+    async fn ship_join(
+        &self,
+        transport: &dyn Transport,
+        target: &str,
+        join: JoinShipment,
+        offsets: Vec<u64>,
+    ) -> Result<(), String> {
+        for offset in [None].into_iter().chain(offsets.into_iter().map(Some)) {
+            let mut shipment = Box::new(join.clone());
+            if let Some(offset) = offset {
+                shipment.part = self.read_part(offset).await.map_err(|error| error.to_string())?;
+            }
+            let request = PeerMessage::Transfer(shipment).request();
+            request_from(transport, target, request, SHIPMENT_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
     fn shipment_bytes_max(&self) -> usize {
         // Half, because the copies grow by the name of their group.
         (self.state.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
@@ -158,6 +182,49 @@ impl<'a> Transfer<'a> {
             Err(reason) => drop(self.failures.insert(target, reason.clone())),
         }
         result.is_ok()
+    }
+
+    /// Sends the joins of messages ahead of them. Returns whether the target has committed all.
+    ///
+    /// `jobs` has the place of each message, unless it is a dead letter.
+    async fn ship_joins(
+        &mut self,
+        target: &'a str,
+        of: &GroupTopic,
+        jobs: Vec<Option<Job>>,
+        messages: &[(Option<u64>, Bytes)],
+    ) -> Result<bool, BrokerError> {
+        let manager = self.manager;
+        let mut joins = Vec::new();
+        if manager.state.joins.is_used() {
+            for (job, (_, payload)) in jobs.into_iter().zip(messages) {
+                joins.extend(manager.joins_to_transfer(of, job, payload));
+            }
+        }
+        if joins.is_empty() {
+            return Ok(true);
+        }
+        manager.state.store.barrier().await?;
+        // A shipment without messages creates the job queue, if the target lacks it.
+        let topic = manager.state.topic(&of.group_name)?;
+        let destination = Destination::new(&topic, 0, Some(&*manager.state.group(&of.group_name)?));
+        let body = Shipment { destination, messages: Vec::new() }.encode().unwrap_or_default();
+        let mut result = call(self.transport, target, body, SHIPMENT_TIMEOUT).await;
+        let transport = self.transport;
+        let mut shipments = Vec::with_capacity(joins.len());
+        for (shipment, offsets) in joins {
+            shipments.push(manager.ship_join(transport, target, shipment, offsets));
+        }
+        let mut shipments = futures::stream::iter(shipments).buffer_unordered(JOINS_AT_ONCE);
+        while result.is_ok()
+            && let Some(next) = shipments.next().await
+        {
+            result = next;
+        }
+        if let Err(reason) = &result {
+            self.failures.insert(target, reason.clone());
+        }
+        Ok(result.is_ok())
     }
 
     async fn move_topic(&mut self, topic: &TopicInfo) -> Result<(), BrokerError> {
@@ -218,10 +285,19 @@ impl<'a> Transfer<'a> {
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             if leases.is_empty() && changes.is_empty() {
-                ledger.reserve_for_transfer(args, &mut source, &mut changes, |offset, pop_ms| {
-                    let note = group_topic.notes.get(&manager.state.store, (queue, offset));
-                    note.snoozed_at(pop_ms).is_some()
-                });
+                let parents = manager.state.waiting_parents(group_topic, &ledger);
+                let parents = parents.iter().filter(|job| job.0 == queue).map(|job| job.1);
+                let parents = Vec::from_iter(parents.take(args.scan_max));
+                ledger.reserve_for_transfer(
+                    args,
+                    &mut source,
+                    &mut changes,
+                    &parents,
+                    |offset, pop_ms| {
+                        let note = group_topic.notes.get(&manager.state.store, (queue, offset));
+                        note.snoozed_at(pop_ms).is_some()
+                    },
+                );
             }
             record_changes(&mut batch, group.id, topic.id, &changes);
             // A job that ends during the commit loses its note.
@@ -247,7 +323,9 @@ impl<'a> Transfer<'a> {
         }
         let mut destination = Destination::new(topic, queue, Some(&group));
         destination.notes = manager.notes_to_transfer(group_topic, &leases);
-        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
+        let jobs = leases.iter().map(|lease| Some((lease.queue, lease.offset)));
+        let has_arrived = self.ship_joins(target, group_topic, jobs.collect(), &messages).await?
+            && self.ship(target, Shipment { destination, messages }).await;
         manager.end_transfer_leases(group_topic, &leases, has_arrived).await?;
         Ok(has_arrived)
     }
@@ -307,6 +385,12 @@ impl<'a> Transfer<'a> {
         let Some(end) = end else { return Ok(false) };
         let mut destination = Destination::new(topic, queue, None);
         destination.are_records = finished.is_some();
+        if let Some(queue) = topic.config.topic_name.strip_prefix(DLQ_PREFIX)
+            && let Ok(Some(of)) = manager.state.group_topic_by_name(queue, queue)
+            && !self.ship_joins(target, &of, vec![None; messages.len()], &messages).await?
+        {
+            return Ok(false);
+        }
         if !self.ship(target, Shipment { destination, messages }).await {
             return Ok(false);
         }
@@ -400,6 +484,15 @@ async fn call(
     timeout: Duration,
 ) -> Result<(), String> {
     let request = Command::request(own::STORE_TRANSFERRED).with_body(body);
+    request_from(transport, target, request, timeout).await
+}
+
+async fn request_from(
+    transport: &dyn Transport,
+    target: &str,
+    request: Command,
+    timeout: Duration,
+) -> Result<(), String> {
     match transport.call(target, request, timeout).await {
         Ok(answer) if answer.code == response::SUCCESS => Ok(()),
         Ok(answer) => Err(answer.remark.unwrap_or_else(|| format!("code {}", answer.code))),

@@ -57,7 +57,7 @@ impl State {
     }
 
     /// Reads a range of `Meta`, `size` rows at a time.
-    pub(super) fn for_each_page(
+    pub(in crate::core::state) fn for_each_page(
         &self,
         keys: Range<&[u8]>,
         size: usize,

@@ -5,7 +5,9 @@
 //! `WAYBILL_MODEL_SEED` runs one seed.
 //!
 //! `walk` tries every short life of a single job instead, and `rules` says what it expects.
+//! `joins` draws the lives of parents and their children.
 
+pub(crate) mod joins;
 mod rules;
 mod walk;
 

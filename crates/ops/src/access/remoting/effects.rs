@@ -88,6 +88,7 @@ const WORK: &[i32] = &[
     // Sidecars
     SEND_ONCE,
     REPORT_JOBS,
+    JOIN_CHILDREN,
     CONFIRM_DELIVERIES,
     NOTIFICATION,
     TAKE_TURN,
@@ -107,6 +108,7 @@ const WORK: &[i32] = &[
     FIND_FIRST_SENDS,
     SHARE_READERS,
     SHARE_SCHEDULES,
+    SHARE_JOINS,
     DRAIN_WORKERS,
     COUNT_LEFT,
     // The steps of a backup, which may contain keys. Its DESCRIBE_LOG is the action.

@@ -1,0 +1,102 @@
+//! Moves the joins of a job, or of its dead letter, to the broker that is about to get it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::joins::JoinPart;
+use waybill_protocol::message::peek_properties;
+use waybill_store::{Admit, Batch};
+
+use crate::core::ends::Job;
+use crate::core::manage::Manager;
+use crate::core::state::group_topic::GroupTopic;
+use crate::error::BrokerError;
+use crate::rows::join::{JoinRow, ParentRow};
+
+/// Stands for the place of a job on another broker.
+const ELSEWHERE: Job = (u32::MAX, 0);
+
+/// One join with at most one of its parts. A repeat changes nothing.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct JoinShipment {
+    /// The job queue and the id of the parent.
+    queue: String,
+    parent: String,
+    name: String,
+    row: JoinRow,
+    pub(super) part: Option<JoinPart>,
+}
+
+impl Manager {
+    /// Returns the joins of a message, each with the offsets of its parts.
+    ///
+    /// `job` is its place, unless it is a dead letter.
+    pub(super) fn joins_to_transfer(
+        &self,
+        of: &GroupTopic,
+        job: Option<Job>,
+        payload: &Bytes,
+    ) -> Vec<(JoinShipment, Vec<u64>)> {
+        let Some(ledger) = of.open_ledger() else { return Vec::new() };
+        let id = self.state.job_id(peek_properties(payload).unwrap_or_default(), 0);
+        let table = self.state.joins.lock();
+        let placed = job.and_then(|(queue, offset)| table.at(of.job(queue, offset)));
+        let Some(number) = placed.or_else(|| table.displaced(of.group, &id, &ledger)) else {
+            return Vec::new();
+        };
+        let mut shipments = Vec::new();
+        for ((_, name), known) in table.joins_of(number).filter(|(_, known)| known.has_begun()) {
+            // A job that only changes brokers has not been redriven.
+            let failed_at =
+                known.row.failed_at.filter(|place| Some(*place) != job).map(|_| ELSEWHERE);
+            let first_call = known.parts.iter().find(|part| !part.calls.is_empty());
+            let stored = first_call.map_or(known.row.count, |part| part.calls.start);
+            let shipment = JoinShipment {
+                queue: of.group_name.clone(),
+                parent: id.clone(),
+                name: name.clone(),
+                row: JoinRow { failed_at, stored, ..known.row.clone() },
+                part: None,
+            };
+            shipments.push((shipment, known.parts.iter().map(|part| part.offset).collect()));
+        }
+        shipments
+    }
+
+    /// Durably stores a join of a job that has yet to arrive.
+    pub(crate) async fn store_join(&self, shipment: JoinShipment) -> Result<(), BrokerError> {
+        let JoinShipment { queue, parent, name, row, part } = shipment;
+        self.state.store.admit(Admit::Append)?;
+        let of = self
+            .state
+            .open_group_topic(&*self.state.group(&queue)?, &*self.state.topic(&queue)?)?;
+        let topic = self.join_topic().await?;
+        let key = {
+            let ledger = of.open_ledger().ok_or(BrokerError::TopicNotFound(queue))?;
+            let mut table = self.state.joins.lock_for_use();
+            let now_ms = self.state.now();
+            let mut batch = Batch::new();
+            let number = table.displaced(of.group, &parent, &ledger).unwrap_or_else(|| {
+                let row = ParentRow { group: of.group, topic: of.topic, ..ParentRow::default() };
+                table.add_parent(ParentRow { id: parent, ..row }, now_ms, &mut batch)
+            });
+            table.edit_parent(number, &mut batch, |arriving| {
+                arriving.row.job = None;
+                arriving.since_ms = now_ms;
+            });
+            let key = (number, name);
+            if !table.joins.contains_key(&key) {
+                table.insert_join(key.clone(), row);
+                table.save_join(&key, &mut batch);
+            }
+            drop(self.state.store.submit(batch));
+            if let Some(part) = part {
+                drop(self.add_part(&mut table, (topic, &key), part)?);
+            }
+            key
+        };
+        self.doubt_join(&key);
+        self.state.store.barrier().await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! `waybill job join`: a running job sends children, waits for them, and reads their results.
+
+use std::io::{IsTerminal, Read};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
+use waybill_protocol::internal::joins::check_name;
+use waybill_protocol::job::JobState;
+use waybill_sidecar::http::wire::{Job, Join, JoinAnswer, JoinState, Message};
+
+use super::inside::{OWN_OUTCOME, through_outage, token};
+use crate::commands::message::client::Endpoint;
+use crate::failure::{Failure, FailureKind};
+use crate::output::{self, Format};
+
+/// The children of one request, and the size after which it gets no further one.
+const REQUEST_CHILDREN: usize = 256;
+const REQUEST_BYTES: usize = 512 * 1024;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct JoinArgs {
+    /// Tells the joins of one job apart: up to 64 letters, digits or any of _ - . :
+    name: String,
+    /// The job queue of the children, by default that of this job
+    #[arg(long)]
+    queue: Option<String>,
+    /// The tag of the children
+    #[arg(long)]
+    tag: Option<String>,
+    #[command(flatten)]
+    endpoint: Endpoint,
+}
+
+impl JoinArgs {
+    pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
+        let token = token()?;
+        check_name(&self.name).map_err(Failure::usage)?;
+        // Read in any case, so that the command before the pipe does not fail.
+        let children = self.read_children()?;
+        let mut answer = self.call(&token, &Join::default()).await?;
+        let mut first = 0;
+        while answer.state == JoinState::New {
+            answer = self.call(&token, &self.request(&children, first)).await?;
+            first = answer.stored.unwrap_or(0);
+        }
+        while answer.state == JoinState::Sending {
+            answer = self.call(&token, &Join::default()).await?;
+        }
+        let mut ends = answer.children.take().unwrap_or_default();
+        while let Some(from) = answer.next {
+            answer = self.call(&token, &Join { from: Some(from), ..Join::default() }).await?;
+            ends.extend(answer.children.take().unwrap_or_default());
+        }
+        if answer.state == JoinState::Ended {
+            return print(format, &ends);
+        }
+        let nack = json!({"until": {"children": [self.name]}});
+        let endpoint = &self.endpoint.endpoint;
+        through_outage(endpoint, async |client| client.lease_call(&token, "nack", &nack).await)
+            .await?;
+        let JoinAnswer { ended, count, .. } = answer;
+        output::note(&format!("the job waits for its children{OWN_OUTCOME}"));
+        Err(Failure::new(FailureKind::JobUnfinished, format!("{ended} of {count} have ended")))
+    }
+
+    fn read_children(&self) -> Result<Vec<Message>, Failure> {
+        let mut text = String::new();
+        if std::io::stdin().is_terminal() {
+            return Err(
+                Failure::usage("there are no children").hint("one body a line on standard input")
+            );
+        }
+        let read = std::io::stdin().read_to_string(&mut text);
+        read.map_err(|error| Failure::failed(format!("cannot read the children: {error}")))?;
+        let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty());
+        let child = |line: &str| Message {
+            body: Some(line.to_owned()),
+            tag: self.tag.clone(),
+            ..Message::default()
+        };
+        Ok(lines.map(child).collect())
+    }
+
+    fn request(&self, children: &[Message], first: u32) -> Join {
+        let mut bytes = 0;
+        let part =
+            children.iter().skip(first as usize).take(REQUEST_CHILDREN).take_while(|child| {
+                let has_room = bytes < REQUEST_BYTES;
+                bytes += child.body.as_ref().map_or(0, String::len);
+                has_room
+            });
+        Join {
+            queue: self.queue.clone(),
+            children: Some(part.cloned().collect()),
+            count: Some(u32::try_from(children.len()).unwrap_or(u32::MAX)),
+            first: Some(first),
+            from: None,
+        }
+    }
+
+    async fn call(&self, token: &str, request: &Join) -> Result<JoinAnswer, Failure> {
+        let path = format!("joins/{}", self.name);
+        let body = json!(request);
+        let endpoint = &self.endpoint.endpoint;
+        let answer =
+            through_outage(endpoint, async |client| client.lease_call(token, &path, &body).await)
+                .await?;
+        serde_json::from_slice(&answer)
+            .map_err(|error| Failure::failed(format!("cannot read the join: {error}")))
+    }
+}
+
+fn print(format: Format, children: &[Job]) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::print(format, &json!({ "children": children }), |_json| String::new());
+    }
+    let mut results = Vec::new();
+    for child in children {
+        let id = &child.message_id;
+        if child.state != JobState::Succeeded {
+            let error =
+                child.error.as_deref().map(|error| format!(": {error}")).unwrap_or_default();
+            return Err(Failure::new(
+                FailureKind::JobFailed,
+                format!("child {id} has ended as {}{error}", child.state.word()),
+            ));
+        }
+        if child.details_hidden.is_some() {
+            let reason = format!("reading the result of {id} needs the permission for its group");
+            return Err(Failure::failed(reason));
+        }
+        let result = BASE64_STANDARD.decode(child.result_base64.as_deref().unwrap_or_default());
+        let result =
+            result.map_err(|error| Failure::failed(format!("cannot read {id}: {error}")))?;
+        results.extend_from_slice(result.strip_suffix(b"\n").unwrap_or(&result));
+        results.push(b'\n');
+    }
+    output::write_body(&results).map(drop)
+}
