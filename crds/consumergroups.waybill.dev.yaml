@@ -343,14 +343,14 @@ spec:
                           default: 5000
                           description: "The first delay, in milliseconds."
                           format: int64
-                          maximum: 604800000.0
+                          maximum: 31622400000.0
                           minimum: 0.0
                           type: integer
                         maxMs:
                           default: 7200000
                           description: "The longest delay, in milliseconds."
                           format: int64
-                          maximum: 604800000.0
+                          maximum: 31622400000.0
                           minimum: 0.0
                           type: integer
                         multiplier:
@@ -364,6 +364,13 @@ spec:
                       x-kubernetes-validations:
                         - message: initialMs must be at most maxMs
                           rule: self.initialMs <= self.maxMs
+                    jitterPercent:
+                      description: Shortens each delay by a random part of up to this percentage.
+                      format: int64
+                      maximum: 100.0
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
                     maxTimes:
                       default: 16
                       description: "Number of attempts after the first. After the last attempt, the message is dead-lettered."

@@ -22,6 +22,8 @@ pub const SCAN_MS_MAX: i64 = 1_000;
 pub const POLL_MS_MAX: i64 = 5 * 60_000;
 /// The longest invisible duration: seven days. The sidecar's own limit is 12 hours.
 pub const INVISIBLE_MS_MAX: i64 = 7 * 24 * 3_600_000;
+/// The longest snooze or delay of a retry.
+pub const RETRY_DELAY_MS_MAX: i64 = waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 /// Bytes of the encoded properties of a message: the wire has a signed 16-bit length.
 pub const PROPERTIES_BYTES_MAX: usize = 32_767;
 /// Bytes of the JSON body of a batch request.

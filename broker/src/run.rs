@@ -297,6 +297,7 @@ impl Broker {
                 warn!(%error, "cannot release leases of lost clients, retrying");
             }
             self.core().settle.end_stalled_attempts();
+            self.core().settle.end_timed_out_attempts();
             if let Err(error) = self.check_transactions().await {
                 warn!(%error, "cannot check open transactions, retrying");
             }

@@ -120,8 +120,12 @@ impl Core {
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
+        for copy in &mut stranded {
+            copy.lease.own_attempts = core.state.own_attempts(copy.job);
+        }
         // The death of a transfer would be blamed on its messages.
         core.settle.restore_workers(stranded, TRANSFER_HOLDER);
+        core.settle.restore_timed_attempts();
         core.state.save_lease_clock(false);
         Ok(core)
     }

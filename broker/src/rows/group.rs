@@ -5,7 +5,7 @@
 //!   Versions that do not know the optional `resultsSinceMs` ignore it.
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::job_queue::{OwnSettings, is_queue_group};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::settings;
@@ -26,10 +26,22 @@ pub struct GroupInfo {
 }
 
 impl GroupInfo {
+    /// Returns the settings that a message with these properties has instead of the group's.
+    pub(crate) fn own_settings(&self, raw_properties: &str) -> OwnSettings {
+        if is_queue_group(&self.config.attributes) {
+            OwnSettings::of(raw_properties)
+        } else {
+            OwnSettings::default()
+        }
+    }
+
     /// Returns the retries of a remoting consumer that may have `asked` for a number of its own.
     ///
     /// Such a client always names one, by default 16, which must not lift a job queue's limit.
-    pub(crate) fn retries_for(&self, asked: Option<i32>) -> i32 {
+    pub(crate) fn retries_for(&self, asked: Option<i32>, job: &OwnSettings) -> i32 {
+        if let Some(retries) = job.retries {
+            return retries.try_into().unwrap_or(i32::MAX);
+        }
         let own = self.config.retry_max_times;
         match asked {
             Some(asked) if is_queue_group(&self.config.attributes) => asked.min(own),

@@ -96,6 +96,8 @@ pub struct LeaseRecord {
     pub order_group: Option<u32>,
     /// Number of earlier holders that stopped cleanly. In memory only.
     pub stops: u8,
+    /// The job's own limit on attempts; 0 if its group's applies. On disk, only its note has it.
+    pub own_attempts: u32,
     /// Hash of the receive's attempt id; 0 if it had none.
     pub attempt_id_hash: u32,
     /// Number of holders that died. Deaths count as attempts only if the message is `lethal`.
@@ -121,6 +123,7 @@ impl LeaseRecord {
         holder: 0,
         order_group: None,
         stops: 0,
+        own_attempts: 0,
         attempt_id_hash: 0,
         deaths: 0,
         lethal: false,
@@ -245,6 +248,7 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         holder: value.small(u32::MAX)?,
         order_group: if head & GROUPED != 0 { Some(value.u32()?) } else { None },
         stops: 0,
+        own_attempts: 0,
         attempt_id_hash: 0,
         deaths: 0,
         lethal: further & FURTHER_LETHAL != 0,

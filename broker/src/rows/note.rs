@@ -8,6 +8,7 @@
 //! A row with a checkpoint or `put_off_pops` raises the format version.
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::job::{Attempt, Progress};
 use waybill_store::QueueKey;
 
@@ -72,6 +73,9 @@ pub(crate) struct JobNote {
     /// The pop time of a delivery whose function is stuck in its worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stuck_pop: Option<i64>,
+    /// The settings that its message states, from its first delivery on.
+    #[serde(skip_serializing_if = "OwnSettings::is_empty")]
+    pub(crate) own: OwnSettings,
 }
 
 /// A progress with the pop time of its delivery.
@@ -94,15 +98,29 @@ pub(crate) struct NotedAttempt {
     /// Whether the job timeout or the stall timeout has ended it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_timed_out: bool,
-    /// Whether that was the stall timeout.
+    /// Whether the broker has ended it, so that its worker's renewals must not undo that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stalled: bool,
+    /// Whether the broker did so at the job's own timeout, and not at the stall timeout.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_own_timeout: bool,
 }
 
 impl JobNote {
     /// Returns the progress with which a delivery has snoozed its job.
     pub(crate) fn snoozed_at(&self, pop_time_ms: i64) -> Option<&Progress> {
         self.snooze.as_ref().filter(|it| it.pop == pop_time_ms).map(|it| &it.progress)
+    }
+
+    /// Returns the note for a copy that goes on waiting on another broker, in a row with this pop
+    /// time. Only what concerns the workers of this broker is left out.
+    pub(crate) fn for_resting_copy(mut self, pop_time_ms: i64) -> Self {
+        self.history.iter_mut().for_each(|noted| noted.pop = 0);
+        self.snooze.iter_mut().for_each(|snooze| snooze.pop = pop_time_ms);
+        self.put_off_pops.clear();
+        self.late_pops.clear();
+        self.stuck_pop.iter_mut().for_each(|pop| *pop = 0);
+        Self { withdrawn_pop: None, lease_length: None, is_transferred: true, ..self }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -39,7 +39,7 @@ pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
 
 pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ChangeInvisibleTimeRequestHeader = command.header()?;
-    check_invisible(header.invisible_time)?;
+    check_invisible(header.invisible_time, command.ext.get(CHANGED_BY))?;
     let by = ChangedBy::of_request(command.ext.get(CHANGED_BY));
     let died_with = number(command.ext.get(HOLDER_DIED_WITH));
     let works_on = command.ext.get(HOLDER_WORKS_ON).and_then(|said| said.parse().ok());
@@ -254,7 +254,7 @@ fn change_entry(
             "the entry's group or topic differs from the header's".into(),
         ));
     }
-    check_invisible(entry.invisible_time)?;
+    check_invisible(entry.invisible_time, entry.changed_by.as_deref())?;
     let by = ChangedBy::of_request(entry.changed_by.as_deref());
     let change = LeaseChange {
         lease: parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?,
@@ -309,8 +309,10 @@ fn decode_event(
     }
 }
 
-fn check_invisible(ms: i64) -> Result<(), BrokerError> {
-    let max = limits::INVISIBLE_MS_MAX;
+fn check_invisible(ms: i64, changed_by: Option<&str>) -> Result<(), BrokerError> {
+    let by = ChangedBy::of_request(changed_by);
+    let is_release = matches!(by, ChangedBy::Client | ChangedBy::Return);
+    let max = if is_release { limits::RETRY_DELAY_MS_MAX } else { limits::INVISIBLE_MS_MAX };
     if (0..=max).contains(&ms) {
         return Ok(());
     }

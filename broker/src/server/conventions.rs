@@ -112,7 +112,8 @@ async fn route_retry(
     let Some(group) = group else { return Ok(()) };
     // Orderly consumers retry locally, and some do not count the last attempt.
     let unreported = i32::from(broker.clients().locks.has_any(group.id));
-    let retries = group.retries_for(retries.filter(|max| *max >= 0));
+    let own = group.own_settings(send.messages.first().map_or("", |first| &first.properties));
+    let retries = group.retries_for(retries.filter(|max| *max >= 0), &own);
     if send.reconsume_times.saturating_add(unreported) <= retries {
         return core.state.create_future_topic(&send.topic).await;
     }

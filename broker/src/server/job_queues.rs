@@ -1,7 +1,7 @@
 //! OPEN_JOB_QUEUE, and the copy of a job queue that was created while this broker was away.
 
 use tracing::info;
-use waybill_protocol::internal::job_queue::{Parts, QueueRequest, check_name};
+use waybill_protocol::internal::job_queue::{Parts, QueueRequest, Settings, check_name};
 use waybill_protocol::remoting::{Command, JsonBody};
 
 use super::{HandlerResult, bounded_body, ok_json, peers};
@@ -15,6 +15,11 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
         QueueRequest::Complete(definition) => {
             let name = definition.group.group_name.clone();
             core.manage.complete_job_queue(*definition).await?;
+            name
+        }
+        QueueRequest::State { name, settings, intent } => {
+            let settings = Settings::parse(&settings).map_err(BrokerError::InvalidParameter)?;
+            Box::pin(core.manage.state_job_queue(&name, &settings, intent)).await?;
             name
         }
     };

@@ -32,9 +32,9 @@ enum Fault {
 }
 
 /// Two brokers, and the network from the draining one to the other.
-struct Pair {
-    source: Rig,
-    target: Rig,
+pub(crate) struct Pair {
+    pub(crate) source: Rig,
+    pub(crate) target: Rig,
     address: String,
     fault: Arc<Mutex<Fault>>,
     unanswered: Arc<Notify>,
@@ -77,6 +77,10 @@ impl Pair {
         pair
     }
 
+    pub(crate) async fn with_source(source: Rig) -> Self {
+        Self { source, ..Self::new().await }
+    }
+
     fn set_read_only(&self, is_read_only: bool) {
         let config = self.source.broker.config().clone();
         let read_only_brokers = Vec::from_iter(is_read_only.then(|| config.broker_name.clone()));
@@ -92,7 +96,7 @@ impl Pair {
     }
 
     /// Transfers until a request moves nothing, and returns the number of messages.
-    async fn transfer(&self) -> usize {
+    pub(crate) async fn transfer(&self) -> usize {
         self.set_read_only(true);
         let mut total = 0;
         for _request in 0..50 {
@@ -105,7 +109,7 @@ impl Pair {
     }
 
     /// Ends the source after the target has stored a shipment, and starts it again.
-    async fn crash_during_a_shipment(self) -> Self {
+    pub(crate) async fn crash_during_a_shipment(self) -> Self {
         self.set_read_only(true);
         *self.fault.lock() = Fault::Unanswered;
         tokio::select! {
@@ -132,14 +136,14 @@ impl Pair {
         assert_eq!(self.source.ack(group, "t", &got.handle).await, response::SUCCESS);
     }
 
-    fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.source.broker.core().inspect.drain_report().is_nothing()
     }
 }
 
 /// Drains a broker, and returns the one that has taken over.
 pub(crate) async fn scale_down(source: Rig, group: SubscriptionGroupConfig) -> Rig {
-    let pair = Pair { source, ..Pair::new().await };
+    let pair = Pair::with_source(source).await;
     pair.target.topic("t", 1).await;
     pair.target.group_with(group).await;
     pair.target.clock.advance(pair.source.clock_now() - START_MS);
@@ -167,7 +171,7 @@ async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) 
 #[tokio::test]
 async fn snoozed_jobs_keep_only_their_own_message_groups_from_moving() {
     let source = Rig::with(|config| config.pop_inflight_message_threshold = 3);
-    let pair = Pair { source, ..Pair::new().await };
+    let pair = Pair::with_source(source).await;
     pair.source.topic("t", 1).await;
     pair.group("g", true, 3).await;
     for key in ["a", "b", "c", "d"] {

@@ -137,8 +137,8 @@ spec:
                   x-kubernetes-validations:
                     - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
                       rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
-                    - message: must be from 0s to 168h
-                      rule: duration(self) >= duration('0s') && duration(self) <= duration('168h')
+                    - message: must be from 0s to 8784h
+                      rule: duration(self) >= duration('0s') && duration(self) <= duration('8784h')
                 maxUnfinished:
                   description: |-
                     Unfinished jobs on one broker above which it rejects sends; 0 for no bound. Defaults to the
@@ -196,8 +196,15 @@ spec:
                   x-kubernetes-validations:
                     - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
                       rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
-                    - message: must be from 0s to 168h
-                      rule: duration(self) >= duration('0s') && duration(self) <= duration('168h')
+                    - message: must be from 0s to 8784h
+                      rule: duration(self) >= duration('0s') && duration(self) <= duration('8784h')
+                retryJitterPercent:
+                  description: Shortens each retry's delay by a random part of up to this percentage.
+                  format: int64
+                  maximum: 100.0
+                  minimum: 0.0
+                  nullable: true
+                  type: integer
                 schedules:
                   description: Jobs that the brokers send at the times of cron expressions.
                   items:

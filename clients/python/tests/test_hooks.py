@@ -57,7 +57,8 @@ def test_hooks_nest_and_see_the_outcome_in_the_context_of_the_job(site, caplog, 
     queue.drain()
     bad = function.options(metadata={"user": "bob"}).send("fail")
     queue.drain()
-    assert (good.result(0), bad.status().error) == ("ann", "invalid order")
+    assert good.result(0) == "ann"
+    assert bad.status().error.startswith("invalid order\nCaused by KeyError: 'iban'")
     assert seen == [("ann", "order"), ("bob", "order"), "KeyError('iban')"]
     assert logged == ["bob"] and "KeyError: 'iban'" in caplog.text
 

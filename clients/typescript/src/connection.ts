@@ -12,7 +12,7 @@ const WARNING_INTERVAL_MS = 30_000;
 const WARNINGS_MAX = 100;
 
 export interface RequestOptions {
-  method?: "GET" | "POST" | "PUT" | "DELETE";
+  method?: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   /** The time for which the server may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;

@@ -73,13 +73,13 @@ export class Delivery extends Job {
   #isReporting = false;
   #hasEnded = false;
 
-  constructor(source: Source, message: wire.Received, isLastAttempt: boolean) {
+  constructor(source: Source, message: wire.Received) {
     const stored = readCheckpoint(message.checkpoint);
     const { tenant, [TICK_PROPERTY]: tick } = message.properties;
     super({
       id: message.messageId,
       attempt: message.deliveryAttempt,
-      isLastAttempt,
+      isLastAttempt: message.lastAttempt,
       function: message.tag ?? "",
       metadata: fromProperties(message.properties),
       tenant,

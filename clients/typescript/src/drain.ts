@@ -45,7 +45,7 @@ export async function drain(
     const [message] = await connection.repeat(() => queue.receive(request));
     if (message) {
       dueJobs--;
-      const delivery = new Delivery(source, message, queue.isLastAttempt(message));
+      const delivery = new Delivery(source, message);
       const outcome = await delivery.run();
       if (outcome) await settle(queue, reports, message, outcome);
       if (options.throwErrors && delivery.failure) throw delivery.failure.thrown;

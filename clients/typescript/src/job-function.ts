@@ -4,7 +4,14 @@ import { Fail, Rejected, Unavailable } from "./errors.js";
 import { surroundSend } from "./hooks.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
-import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
+import {
+  checkId,
+  type Naming,
+  newMessage,
+  type SendOptions,
+  type Template,
+  templateOf,
+} from "./message.js";
 import { sendIn, type Transaction } from "./outbox.js";
 import { Run } from "./run.js";
 import { ArgumentCheck, type Schema } from "./schema.js";
@@ -28,13 +35,15 @@ export class JobFunction<Args, Result> {
   readonly queue: Owner;
   /** @internal */
   readonly name: string;
+  readonly #template: Template;
   #check?: ArgumentCheck;
   #handler?: AnyHandler;
 
   /** @internal */
-  constructor(queue: Owner, name: string, implementation: Implementation | []) {
+  constructor(queue: Owner, naming: Naming, implementation: Implementation | []) {
     this.queue = queue;
-    this.name = checkName(name);
+    this.#template = templateOf(naming);
+    this.name = this.#template.tag;
     if (implementation.length !== 0) this.#implement(implementation);
   }
 
@@ -42,7 +51,7 @@ export class JobFunction<Args, Result> {
   send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
     // With `async`, each send would pay for a second promise.
     try {
-      const message = newMessage(this.name, args, options, this.#onArgumentChange);
+      const message = newMessage(this.#template, args, options, this.#onArgumentChange);
       const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
       const transaction = options?.transaction;
       return surroundSend(this.queue.sendHooks, message, (properties) => {
@@ -88,9 +97,9 @@ export class JobFunction<Args, Result> {
   /** Describes a job for `job.gather` or `queue.schedule`, and sends nothing. */
   call(
     args: Sendable<Args>,
-    options?: Omit<SendOptions, "id" | "uniqueKey" | "transaction">,
+    options?: Omit<SendOptions, "id" | "uniqueKey" | "uniqueUntil" | "transaction">,
   ): Call<Json<Result>> {
-    const message = newMessage(this.name, args, options, this.#onArgumentChange);
+    const message = newMessage(this.#template, args, options, this.#onArgumentChange);
     if (message.once || message.uniqueKey !== undefined) {
       throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
     }
@@ -118,7 +127,10 @@ export class JobFunction<Args, Result> {
     job = new Job<Checkpoint>({ function: this.name }),
   ): Promise<Json<Result>> {
     return decode(
-      await this.execute(newMessage(this.name, args, {}, this.#onArgumentChange).body, job as Job),
+      await this.execute(
+        newMessage(this.#template, args, {}, this.#onArgumentChange).body,
+        job as Job,
+      ),
     ) as Json<Result>;
   }
 

@@ -6,8 +6,6 @@ import { type Status, statusOf } from "./status.js";
 import type * as wire from "./wire.js";
 
 const PAGE_JOBS = 200;
-/** With arguments, each job of a page takes a request, and may have 4 MiB. */
-const DETAILED_PAGE_JOBS = 16;
 
 /** The number of jobs in each state. Snoozed jobs count as `retrying`. */
 export type Counts = Record<Exclude<wire.Job["state"], "finished">, number>;
@@ -24,7 +22,7 @@ export interface Selection {
 /** The options of a list. */
 export interface ListOptions extends Selection {
   state: keyof Counts;
-  /** Reads each job's arguments too, with one more request for each. */
+  /** Reads each job's arguments too. */
   arguments?: boolean | undefined;
 }
 
@@ -42,12 +40,12 @@ export async function* listJobs(
   options: ListOptions,
 ): AsyncGenerator<Status, void> {
   checkOptions(options, ["state", "function", "tenant", "error", "arguments"]);
-  const max = options.arguments ? DETAILED_PAGE_JOBS : PAGE_JOBS;
   const query = new URLSearchParams({
     state: options.state,
-    max: String(max),
+    max: String(PAGE_JOBS),
     ...conditionsOf(options),
   });
+  if (options.arguments) query.set("include", "message");
   let unavailable;
   for (;;) {
     const page = await queue.connection.repeat(() =>
@@ -55,21 +53,15 @@ export async function* listJobs(
     );
     if (!page) return;
     unavailable ??= page.unavailable;
-    for (const job of options.arguments ? await withMessages(queue, page.jobs) : page.jobs) {
+    for (const job of page.jobs) {
+      // A page has only so much room for messages.
+      if (options.arguments) job.message ??= (await readWithMessage(queue, job.messageId))?.message;
       yield statusOf(job);
     }
     if (page.next === undefined) break;
     query.set("cursor", page.next);
   }
   checkComplete(unavailable, "the list lacks its jobs");
-}
-
-function withMessages(queue: RemoteQueue, jobs: wire.Job[]): Promise<wire.Job[]> {
-  const detailed = jobs.map(async (job) => {
-    const message = (await readWithMessage(queue, job.messageId))?.message;
-    return { ...job, message };
-  });
-  return Promise.all(detailed);
 }
 
 /** Returns the job with its body, or `undefined` if no broker has it. */

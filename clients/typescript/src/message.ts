@@ -10,6 +10,13 @@ import type * as wire from "./wire.js";
 const ID_BYTES_MAX = 256;
 const PREFIX_BYTES_MAX = 100;
 const PRIORITY_MAX = 9;
+const JOB_SETTINGS = [
+  "retries",
+  "retryDelayMs",
+  "maxRetryDelayMs",
+  "retryJitterPercent",
+  "jobTimeoutMs",
+] as const;
 const SEND_OPTIONS = [
   "id",
   "priority",
@@ -19,13 +26,32 @@ const SEND_OPTIONS = [
   "expireAfterMs",
   "expireAt",
   "uniqueKey",
+  "uniqueUntil",
   "orderKey",
   "metadata",
   "transaction",
+  ...JOB_SETTINGS,
 ] as const;
 
+/** The settings that a function or a single job can have instead of its queue's. */
+export interface JobSettings {
+  /** The attempts after the first. */
+  retries?: number | undefined;
+  /** The delay before the first retry, which doubles with each one. */
+  retryDelayMs?: number | undefined;
+  /** The longest such delay. */
+  maxRetryDelayMs?: number | undefined;
+  /** Each delay is shorter by a random part of up to this percentage. */
+  retryJitterPercent?: number | undefined;
+  /** The longest time of one attempt. It cannot exceed the queue's. */
+  jobTimeoutMs?: number | undefined;
+}
+
+/** The name of a function, or that and the settings which go with each of its jobs. */
+export type Naming = string | ({ name: string } & JobSettings);
+
 /** The options of one job. */
-export interface SendOptions {
+export interface SendOptions extends JobSettings {
   /** From 0 to 9, by default 5. Higher ones go first. */
   priority?: number | undefined;
   /** Tenants get fair shares of the workers. */
@@ -40,6 +66,8 @@ export interface SendOptions {
   expireAt?: Date | undefined;
   /** While a job with this key is unfinished, `send` returns that job. */
   uniqueKey?: string | undefined;
+  /** With `started`, the unique key is free as soon as the job has begun. */
+  uniqueUntil?: "started" | "ended" | undefined;
   /** While the server retains a job with this id, in any state, `send` returns that job. */
   id?: string | undefined;
   /** In an ordered queue, jobs with the same key run one at a time, in order. */
@@ -50,13 +78,40 @@ export interface SendOptions {
   transaction?: Transaction | undefined;
 }
 
+/** The fields that all messages of a function have. */
+export type Template = Pick<wire.Message, "tag" | keyof JobSettings>;
+
+export function templateOf(naming: Naming): Template {
+  if (typeof naming !== "object") return { tag: checkName(naming) };
+  checkOptions(naming, ["name", ...JOB_SETTINGS]);
+  return { tag: checkName(naming.name), ...settingsOf(naming, {}) };
+}
+
+function settingsOf(own: JobSettings, usual: JobSettings): Omit<Template, "tag"> {
+  return {
+    retries: finite("retries", own.retries) ?? usual.retries,
+    retryDelayMs: milliseconds("retryDelayMs", own.retryDelayMs) ?? usual.retryDelayMs,
+    maxRetryDelayMs: milliseconds("maxRetryDelayMs", own.maxRetryDelayMs) ?? usual.maxRetryDelayMs,
+    retryJitterPercent:
+      finite("retryJitterPercent", own.retryJitterPercent) ?? usual.retryJitterPercent,
+    jobTimeoutMs: milliseconds("jobTimeoutMs", own.jobTimeoutMs) ?? usual.jobTimeoutMs,
+  };
+}
+
+/** JSON would turn NaN and Infinity into null, which counts as absent. */
+export function finite<Value>(name: string, value: Value): Value {
+  if (typeof value !== "number" || Number.isFinite(value)) return value;
+  throw new RangeError(`${name} must be a finite number, not ${value}`);
+}
+
 export function newMessage(
-  tag: string,
+  template: Template,
   args: unknown,
   options: SendOptions = {},
   onChange?: OnChange,
 ): wire.Message {
   checkOptions(options, SEND_OPTIONS);
+  const { tag } = template;
   const { id, priority, tenant, delayMs, runAt, expireAfterMs, expireAt, uniqueKey, orderKey } =
     options;
   // The server would take it as the most urgent, while other queues mean the opposite by it.
@@ -71,6 +126,7 @@ export function newMessage(
     messageId: id === undefined ? randomId() : checkId(id),
     once: id === undefined ? undefined : true,
     uniqueKey,
+    uniqueUntil: options.uniqueUntil,
     messageGroup: orderKey,
     tenant,
     priority,
@@ -79,6 +135,7 @@ export function newMessage(
     expireAfterMs: milliseconds("expireAfterMs", expireAfterMs),
     expireAt: timeOf("expireAt", expireAt),
     properties: options.metadata === undefined ? undefined : toProperties(options.metadata),
+    ...settingsOf(options, template),
   };
 }
 

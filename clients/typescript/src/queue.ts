@@ -14,6 +14,7 @@ import {
   redriveJobs,
   type Selection,
 } from "./manage.js";
+import type { Naming } from "./message.js";
 import { isReload, type Origin, originOf } from "./origin.js";
 import type { Outbox } from "./outbox.js";
 import { RemoteQueue } from "./remote-queue.js";
@@ -26,7 +27,7 @@ import { startWorker } from "./worker/start.js";
 /** Jobs a second, or a text such as `30/m`. */
 type Rate = number | `${number}/${"s" | "m" | "h"}`;
 
-/** The settings apply when the queue is created. The library logs any that differ later. */
+/** A queue takes the settings of the first code that states any. After that, `update` does. */
 export interface QueueOptions {
   /** By default, a client that reads the `WAYBILL_` variables. */
   client?: Client | undefined;
@@ -38,6 +39,8 @@ export interface QueueOptions {
   retryDelayMs?: number | undefined;
   /** By default an hour. */
   maxRetryDelayMs?: number | undefined;
+  /** Each delay is shorter by a random part of up to this percentage. */
+  retryJitterPercent?: number | undefined;
   /** The longest time of one attempt; by default 3 hours. */
   jobTimeoutMs?: number | undefined;
   /** The longest time without progress or a checkpoint. */
@@ -59,6 +62,11 @@ export interface QueueOptions {
   /** The same for their size. */
   maxUnfinishedBytes?: number | undefined;
 }
+
+/** New values for some settings. `null` restores a default. */
+type Changes = {
+  [Name in Exclude<keyof QueueOptions, "client" | "ordered">]?: QueueOptions[Name] | null;
+};
 
 const defaultClient = new Client();
 
@@ -98,21 +106,22 @@ export class Queue {
 
   /** Defines a kind of job. Without a handler, it can be sent, and `handle` adds one later. */
   job<Args extends object | void = void, Result = void, Checkpoint = unknown>(
-    name: string,
+    name: Naming,
     handler?: Handler<Args, Result, Checkpoint>,
   ): JobFunction<Args, Result>;
   /** Defines a kind of job whose arguments a Standard Schema checks before the handler runs. */
   job<Args extends object, Parsed, Result, Checkpoint>(
-    name: string,
+    name: Naming,
     schema: Schema<Args, Parsed>,
     handler: Handler<Parsed, Result, Checkpoint>,
   ): JobFunction<Args, Result>;
-  job(name: string, ...parts: unknown[]): unknown {
+  job(naming: Naming, ...parts: unknown[]): unknown {
     const defined = new JobFunction<never, unknown>(
       this,
-      name,
+      naming,
       parts[0] ? (parts as Implementation) : [],
     );
+    const { name } = defined;
     // eslint-disable-next-line @typescript-eslint/unbound-method -- It only marks a frame.
     if (!this.#claim(`job ${name}`, originOf(Queue.prototype.job))) {
       throw new TypeError(`${this.name} has two jobs named ${name}; rename one`);
@@ -150,6 +159,11 @@ export class Queue {
   /** Surrounds each send, also of a join's child. `next` stores the job with its metadata. */
   aroundSend(hook: Hook<Send>): void {
     this.#sendHooks.push(checkHook(hook));
+  }
+
+  /** Gives the queue these settings, or by default those that this object was created with. */
+  async update(changes?: Changes): Promise<void> {
+    await this.remote.update(changes);
   }
 
   /** Returns the number of jobs in each state. */

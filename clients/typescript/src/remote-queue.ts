@@ -2,6 +2,7 @@ import { Batcher } from "./batcher.js";
 import { type Connection, POLL_MS } from "./connection.js";
 import { Ends } from "./ends.js";
 import { fromFailure, hasCode, isQueueMissing, serverTooOld, Unavailable } from "./errors.js";
+import { finite } from "./message.js";
 import type * as wire from "./wire.js";
 
 /** The least `apiLevel` of a server that has all the calls and fields in this library. */
@@ -14,7 +15,7 @@ export type Method = "GET" | "POST" | "PUT" | "DELETE";
 
 interface Description {
   apiLevel?: number;
-  settings: { ordered?: boolean; retries?: number; jobTimeoutMs?: number };
+  settings: { ordered?: boolean; jobTimeoutMs?: number };
   warnings?: string[];
 }
 
@@ -64,6 +65,20 @@ export class RemoteQueue {
     return this.#description;
   }
 
+  /** Changes settings, by default to the stated ones. It creates a queue that is missing. */
+  async update(changes: object = this.settings): Promise<void> {
+    // Here null would restore the default.
+    for (const [name, value] of Object.entries(changes)) finite(name, value);
+    const { connection } = this;
+    const path = `/queues/${this.name}`;
+    this.#description = await connection.repeat(async () => {
+      const put = await connection.request<Description>(path, this.settings, { method: "PUT" });
+      if ((put.apiLevel ?? 0) < API_LEVEL) throw serverTooOld();
+      return connection.request<Description>(path, changes, { method: "PATCH" });
+    });
+    this.#settings = this.#description.settings;
+  }
+
   /** Asks once for the settings, which a command may have changed. */
   async refreshSettings(signal: AbortSignal): Promise<void> {
     const description = await this.connection
@@ -74,11 +89,6 @@ export class RemoteQueue {
 
   get jobTimeoutMs(): number {
     return this.#settings.jobTimeoutMs ?? JOB_TIMEOUT_MS;
-  }
-
-  /** Judges by the settings that the server has last told. */
-  isLastAttempt({ deliveryAttempt }: wire.Received): boolean {
-    return deliveryAttempt > (this.#settings.retries ?? Infinity);
   }
 
   async receive(

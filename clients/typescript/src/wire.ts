@@ -15,6 +15,12 @@ export interface Message {
   messageId: string;
   once?: boolean;
   uniqueKey?: string;
+  uniqueUntil?: string;
+  retries?: number;
+  retryDelayMs?: number;
+  maxRetryDelayMs?: number;
+  retryJitterPercent?: number;
+  jobTimeoutMs?: number;
   messageGroup?: string;
   tenant?: string;
   priority?: number;
@@ -39,6 +45,7 @@ export interface Received {
   topic: string;
   receiptHandle: string;
   deliveryAttempt: number;
+  lastAttempt?: boolean;
   properties: Properties;
   delivery?: string;
   tag?: string;

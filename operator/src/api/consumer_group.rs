@@ -188,6 +188,10 @@ pub struct Retry {
     /// Exponential backoff: min(maxMs, initialMs · multiplier^n).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exponential: Option<RetryExponential>,
+    /// Shortens each delay by a random part of up to this percentage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::RETRY_JITTER.least(), max = settings::RETRY_JITTER.most()))]
+    pub jitter_percent: Option<i64>,
 }
 
 /// Exponential backoff.
@@ -197,11 +201,11 @@ pub struct Retry {
 pub struct RetryExponential {
     /// The first delay, in milliseconds.
     #[serde(default = "initial_ms")]
-    #[schemars(range(min = 0, max = 604_800_000))]
+    #[schemars(range(min = 0, max = 31_622_400_000_i64))]
     pub initial_ms: i64,
     /// The longest delay, in milliseconds.
     #[serde(default = "max_ms")]
-    #[schemars(range(min = 0, max = 604_800_000))]
+    #[schemars(range(min = 0, max = 31_622_400_000_i64))]
     pub max_ms: i64,
     /// The factor between one delay and the next.
     #[serde(default = "multiplier")]
@@ -435,7 +439,7 @@ fn multiplier() -> i64 {
 
 impl Default for Retry {
     fn default() -> Self {
-        Self { max_times: max_times(), delays_ms: None, exponential: None }
+        Self { max_times: max_times(), delays_ms: None, exponential: None, jitter_percent: None }
     }
 }
 

@@ -66,12 +66,16 @@ pub struct JobQueueSpec {
     pub retries: Option<i32>,
     /// The delay of the first retry, which doubles with each further one. Defaults to 5s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('0s') && duration(self) <= duration('168h')").message("must be from 0s to 168h"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('0s') && duration(self) <= duration('8784h')").message("must be from 0s to 8784h"))]
     pub retry_delay: Option<Duration>,
     /// The longest delay of a retry. Defaults to 1h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('0s') && duration(self) <= duration('168h')").message("must be from 0s to 168h"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('0s') && duration(self) <= duration('8784h')").message("must be from 0s to 8784h"))]
     pub max_retry_delay: Option<Duration>,
+    /// Shortens each retry's delay by a random part of up to this percentage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::RETRY_JITTER.least(), max = settings::RETRY_JITTER.most()))]
+    pub retry_jitter_percent: Option<i64>,
     /// How long one attempt may take. Defaults to the Proxy's limit, normally 3h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('8760h')").message("must be from 1s to 8760h"))]

@@ -73,7 +73,8 @@ fn group_spec(group: &SubscriptionGroupConfig, queue: &JobQueue) -> Value {
     let mut spec = Value::Object(group_settings::to_spec(&group.attributes));
     spec["groupName"] = json!(group.group_name);
     spec["orderly"] = json!(group.consume_message_orderly);
-    spec["retry"] = json!({ "maxTimes": group.retry_max_times, "exponential": backoff });
+    spec["retry"]["maxTimes"] = json!(group.retry_max_times);
+    spec["retry"]["exponential"] = json!(backoff);
     spec["leases"]["jobTimeoutMs"] = spec["leases"]["renewMaxMs"].take();
     spec["limits"]["maxUnfinished"] = json!(queue.spec.max_unfinished);
     spec["limits"]["maxUnfinishedBytes"] = json!(queue.spec.max_unfinished_bytes);

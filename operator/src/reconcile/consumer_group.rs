@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::group_settings::Edits;
+use waybill_protocol::internal::job_queue::BY_CODE;
 use waybill_protocol::internal::job_queue::{MARK, PULL_WARNING};
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use waybill_protocol::remoting::{
@@ -133,6 +134,8 @@ fn attributes(spec: &ConsumerGroupSpec) -> Result<Edits, String> {
         [(MAX_JOBS.key, limits.max_unfinished), (MAX_BYTES.key, limits.max_unfinished_bytes)];
     if spec.job_queue {
         edits.0.insert(MARK, Some("true".to_owned()));
+        // Code may have made the queue first. From now on, only the resource changes it.
+        edits.0.insert(BY_CODE, None);
         edits.0.extend(bounds.map(|(key, bound)| (key, bound.map(|it| it.to_string()))));
     } else if bounds.iter().any(|(_, bound)| bound.is_some()) {
         return Err("spec.limits bounds unfinished jobs: set that in the Topic instead".to_owned());

@@ -5,6 +5,7 @@ use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::job_queue::{
     Definition, Parts, QueueRequest, is_queue_group, is_queue_topic,
 };
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
 
 use super::error::{BackendError, Subject, from_response, unreadable};
@@ -66,6 +67,15 @@ impl MessageService {
     /// Returns whether the cached settings of a group are those of a job queue.
     pub(crate) fn is_queue_group(&self, group: &str) -> bool {
         self.inner.groups.peek(group).is_some_and(|it| is_queue_group(&it.attributes))
+    }
+
+    /// Lets the next use of a group look it up, unless its cached settings are good enough.
+    pub(crate) fn forget_group_unless(
+        &self,
+        group: &str,
+        suits: impl FnOnce(&SubscriptionGroupConfig) -> bool,
+    ) {
+        self.inner.groups.forget_unless(group, suits);
     }
 
     /// Reports a topic as missing unless it is a job queue, even if a send would create it.

@@ -2,28 +2,33 @@
 
 use std::collections::HashSet;
 
+use futures::future::join_all;
 use serde_json::Value;
 use waybill_admin::jobs::{Changed, Counted, Listed, Unavailable};
 use waybill_protocol::internal::jobs::{IDS_MAX, JobAction, JobFilter};
-use waybill_protocol::job::{JobState, LIST_MAX};
+use waybill_protocol::job::{JobName, JobState, LIST_MAX};
 use waybill_protocol::remoting::JobSelection;
 
 use super::audit;
 use super::body::parse;
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
-use super::jobs::{to_wire, wait};
+use super::jobs::{includes_message, take_message, to_wire, wait};
 use super::routes::decode;
 use super::waits::displaceable;
 use super::wire::{
-    ChangeAnswer, CountsAnswer, JobChange, JobIds, JobList, JobStatuses, Refusal, UnavailableBroker,
+    ChangeAnswer, CountsAnswer, Job, JobChange, JobIds, JobList, JobStatuses, Refusal,
+    UnavailableBroker,
 };
-use crate::messaging::{Finding, Problem, Subscription};
+use crate::messaging::{Finding, Problem, StatusOptions, Subscription};
 
 const LIST_DEFAULT: u64 = 50;
 /// The most bytes of all ids of one call. Even with escapes, they fit into a request to a broker.
 const IDS_BYTES_MAX: usize = 512 * 1024;
 const CONDITION_BYTES_MAX: usize = 16 * 1024;
+const MESSAGES_AT_ONCE: usize = 4;
+/// A page gets no further message once it has this many bytes of bodies.
+const MESSAGES_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(super) async fn statuses(call: &Call<'_>) -> Reply {
     let JobIds { mut ids, wait_ms, results } = parse(&call.body)?;
@@ -72,6 +77,7 @@ pub(super) async fn list(call: &Call<'_>) -> Reply {
     let Some(max) = usize::try_from(max).ok().filter(|max| (1..=LIST_MAX).contains(max)) else {
         return Err(Failure::invalid(format!("max must be from 1 to {LIST_MAX}")));
     };
+    let with_messages = includes_message(query.remove("include").as_ref())?;
     // The other parameters are texts that a change takes too.
     let wanted: JobChange = serde_json::from_value(query.into()).map_err(|_| Problem::Defect)?;
     state(wanted.state.as_deref().unwrap_or_default())?;
@@ -81,8 +87,34 @@ pub(super) async fn list(call: &Call<'_>) -> Reply {
     let Listed { jobs, next, unavailable } =
         call.core.list_jobs(&call.caller(), of, &filter, max, cursor).await?;
     let topic = decode(call.target.topic)?;
-    let jobs = jobs.into_iter().map(|(_, job)| to_wire(job, &topic, false)).collect();
+    let mut jobs: Vec<_> = jobs.into_iter().map(|(_, job)| to_wire(job, &topic, false)).collect();
+    if with_messages {
+        Box::pin(add_messages(call, of, &mut jobs)).await;
+    }
     Ok(json(&JobList { jobs, next, unavailable: missing(unavailable) }))
+}
+
+/// Gives listed jobs their messages, as far as they fit and can be read now.
+async fn add_messages(call: &Call<'_>, of: Subscription<'_>, jobs: &mut [Job]) {
+    let caller = call.caller();
+    let options = StatusOptions { with_message: true, ..StatusOptions::default() };
+    let mut bytes = 0;
+    for part in jobs.chunks_mut(MESSAGES_AT_ONCE) {
+        let mut calls = Vec::with_capacity(part.len());
+        for job in part.iter() {
+            calls.push(call.core.job_status(&caller, of, JobName::Id(&job.message_id), options));
+        }
+        let records = join_all(calls).await;
+        for (job, record) in part.iter_mut().zip(records) {
+            job.message = record.ok().and_then(|mut record| take_message(call, &mut record));
+            let sent = job.message.as_ref();
+            let body = sent.and_then(|sent| sent.body.as_ref().or(sent.body_base64.as_ref()));
+            bytes += body.map_or(0, String::len);
+            if bytes >= MESSAGES_BYTES_MAX {
+                return;
+            }
+        }
+    }
 }
 
 pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {

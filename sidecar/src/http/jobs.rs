@@ -53,12 +53,9 @@ impl JobPath {
 pub(super) async fn status(call: &Call<'_>) -> Reply {
     let path = JobPath::read(call)?;
     let query = call.query()?;
-    let include = query.get("include");
-    if include.is_some_and(|part| part != "message") {
-        return Err(Failure::invalid("include can only be message"));
-    }
+    let with_message = includes_message(query.get("include"))?;
     let wait = wait(query.get("waitMs").and_then(Value::as_u64))?;
-    let options = StatusOptions { wait, with_message: include.is_some() };
+    let options = StatusOptions { wait, with_message };
     let caller = call.caller();
     let asking = Box::pin(call.core.job_status(&caller, path.subscription(), path.name(), options));
     answer(call, displaceable(call, !wait.is_zero(), asking).await?)
@@ -86,9 +83,21 @@ pub(super) fn wait(wait_ms: Option<u64>) -> Result<Duration, Failure> {
     Ok(Duration::from_millis(wait_ms.unwrap_or(0)))
 }
 
+/// Reads the parameter `include`.
+pub(super) fn includes_message(include: Option<&Value>) -> Result<bool, Failure> {
+    if include.is_some_and(|part| part != "message") {
+        return Err(Failure::invalid("include can only be message"));
+    }
+    Ok(include.is_some())
+}
+
+pub(super) fn take_message(call: &Call<'_>, job: &mut JobRecord) -> Option<JobMessage> {
+    let stored = StoredMessage::decode(&mut job.stored_message.take()?).ok()?;
+    Some(message(&stored, call.core.body_max()))
+}
+
 fn answer(call: &Call<'_>, mut job: JobRecord) -> Reply {
-    let stored = job.stored_message.take().and_then(|mut it| StoredMessage::decode(&mut it).ok());
-    let message = stored.map(|stored| message(&stored, call.core.body_max()));
+    let message = take_message(call, &mut job);
     let is_hidden = !call.core.shows_details(&call.caller(), &call.group()?);
     Ok(json(&Job { message, ..to_wire(job, &decode(call.target.topic)?, is_hidden) }))
 }

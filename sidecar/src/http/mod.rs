@@ -140,6 +140,7 @@ impl Adapter {
             Operation::OpenSession => Box::pin(sessions::open(call)).await,
             Operation::CloseSession => Box::pin(sessions::close(call)).await,
             Operation::OpenQueue => Box::pin(queues::open(call)).await,
+            Operation::UpdateQueue => Box::pin(queues::update(call)).await,
             Operation::DescribeQueue => Box::pin(queues::describe(call)).await,
             Operation::Schedule(kind @ (ScheduleCall::List | ScheduleCall::Get)) => {
                 Box::pin(memory::read(call, || schedules::answer(call, kind, &self.ids))).await

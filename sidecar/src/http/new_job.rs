@@ -1,7 +1,9 @@
 //! The meaning of a job in JSON, for sends over HTTP and for `waybill message send`. Pure.
 
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
-use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
+use waybill_protocol::internal::job_queue::{
+    OwnSettings, STARTED, TENANT, UNIQUE_KEY, UNIQUE_UNTIL,
+};
 
 use super::body::{signed, text_or_base64};
 use super::errors::Failure;
@@ -39,6 +41,25 @@ fn interpret(job: Message, now_ms: i64) -> Result<NewJob, Failure> {
     }
     if user_properties.get(DEADLINE).is_some_and(|value| parse_deadline(value).is_none()) {
         return Err(Failure::invalid("WAYBILL_DEADLINE is not a time in milliseconds since 1970"));
+    }
+    let own = OwnSettings {
+        retries: signed("retries", job.retries)?,
+        retry_delay_ms: signed("retryDelayMs", job.retry_delay_ms)?,
+        max_retry_delay_ms: signed("maxRetryDelayMs", job.max_retry_delay_ms)?,
+        retry_jitter_percent: signed("retryJitterPercent", job.retry_jitter_percent)?,
+        job_timeout_ms: signed("jobTimeoutMs", job.job_timeout_ms)?,
+    };
+    if !own.is_empty() {
+        user_properties.extend(own.to_properties().map_err(Failure::invalid)?);
+    }
+    match job.unique_until.as_deref() {
+        None => {}
+        Some(_) if job.unique_key.is_none() => {
+            return Err(Failure::invalid("uniqueUntil needs a uniqueKey"));
+        }
+        Some(STARTED) => drop(user_properties.insert(UNIQUE_UNTIL.to_owned(), STARTED.to_owned())),
+        Some("ended") => drop(user_properties.remove(UNIQUE_UNTIL)),
+        Some(_) => return Err(Failure::invalid("uniqueUntil must be started or ended")),
     }
     // The stored form would drop the priority, and split the key.
     if job.priority.is_some() && job.message_group.is_some() {

@@ -8,8 +8,8 @@ use super::routes::{Operation, ROUTES, Route, ScheduleCall, ValueType};
 use super::wire::{
     self, Ack, ChangeAnswer, CloseQueues, CountsAnswer, Entries, ErrorAnswer, Extend, Job,
     JobChange, JobIds, JobList, JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
-    OpenSession, OpenedQueue, Queue, QueueSettings, ReadAnswer, Recall, RecallAnswer, Receive,
-    ReceiveAnswer, ReceiveFromQueues, SendAnswer, SendAnswers,
+    OpenSession, OpenedQueue, Queue, QueueChanges, QueueSettings, ReadAnswer, Recall, RecallAnswer,
+    Receive, ReceiveAnswer, ReceiveFromQueues, SendAnswer, SendAnswers, UpdatedQueue,
 };
 
 const FAILURES: [(&str, &str); 14] = [
@@ -86,6 +86,7 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
             (Some(json!({ "application/octet-stream": bytes })), content::<SendAnswer>(schemas))
         }
         Operation::OpenQueue => pair::<QueueSettings, OpenedQueue>(schemas),
+        Operation::UpdateQueue => pair::<QueueChanges, UpdatedQueue>(schemas),
         Operation::DescribeQueue => (None, content::<Queue>(schemas)),
         Operation::Schedule(kind) => schedule_bodies(kind, schemas),
         Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),

@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use hyper::header::HeaderName;
 use serde_json::{Map, Value};
-use waybill_protocol::internal::job_queue::{Difference, FIELDS, Settings, check_name};
+use waybill_protocol::internal::job_queue::{Difference, FIELDS, Intent, Settings, check_name};
 use waybill_protocol::internal::shell::quote;
 
 use super::audit;
@@ -11,7 +11,7 @@ use super::body::parse;
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::routes::{Operation, decode};
-use super::wire::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
+use super::wire::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference, UpdatedQueue};
 use crate::messaging::job_queues::{OpenQueue, QueueError};
 
 /// With the value `true`, a send or receive is for a job queue, and never creates a plain topic.
@@ -28,13 +28,14 @@ pub(super) async fn require(call: &Call<'_>) -> Result<(), Failure> {
 }
 
 pub(super) async fn open(call: &Call<'_>) -> Reply {
-    let (name, settings) = (name(call)?, settings(&call.body)?);
+    let name = name(call)?;
+    let settings = settings(&call.body, Intent::Open)?;
     let opening = async {
         let opened = call.core.open_queue(&call.caller(), &name, &settings).await;
         opened.map_err(|error| failure(error, &name, &settings))
     };
-    let OpenQueue { group, is_new, mut warnings } =
-        audit::record(call, opening, |queue| queue.is_new).await?;
+    let OpenQueue { group, is_new, mut warnings, .. } =
+        audit::record(call, opening, |queue| queue.is_new || queue.has_stated).await?;
     let differences = settings.differences(&group);
     warnings.extend(Difference::explain(&name, &differences));
     let convert = |Difference { field, requested, actual }| SettingDifference {
@@ -51,6 +52,21 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
         command: Difference::command(&name, &differences),
         differences: unless_empty(differences.into_iter().map(convert).collect()),
         warnings: unless_empty(warnings),
+    }))
+}
+
+pub(super) async fn update(call: &Call<'_>) -> Reply {
+    let name = name(call)?;
+    let settings = settings(&call.body, Intent::Update)?;
+    let updating = async {
+        let updated = call.core.update_queue(&call.caller(), &name, &settings).await;
+        updated.map_err(|error| failure(error, &name, &Settings::default()))
+    };
+    let group = audit::record(call, updating, |_group| true).await?;
+    Ok(json(&UpdatedQueue {
+        name: decode(call.target.topic)?.into_owned(),
+        paused: !group.consume_enable,
+        settings: QueueSettings(Settings::of(&group)),
     }))
 }
 
@@ -78,14 +94,15 @@ fn name(call: &Call<'_>) -> Result<String, Failure> {
     Ok(name)
 }
 
-fn settings(body: &[u8]) -> Result<Settings, Failure> {
+/// In an update, null restores a default. Otherwise it states nothing.
+fn settings(body: &[u8], intent: Intent) -> Result<Settings, Failure> {
     let mut settings = Settings::default();
     for (name, value) in parse::<Map<String, Value>>(body)? {
         let Some(field) = FIELDS.iter().find(|field| field.name == name) else {
             let known: Vec<_> = FIELDS.iter().map(|field| field.name).collect();
             return Err(Failure::unknown_field(&name, &known));
         };
-        if !value.is_null() {
+        if intent == Intent::Update || !value.is_null() {
             settings.set(field, &value).map_err(Failure::invalid)?;
         }
     }
@@ -110,6 +127,7 @@ fn failure(error: QueueError, name: &str, settings: &Settings) -> Failure {
         }
         QueueError::Plain(text) => Failure::new(StatusCode::CONFLICT, "NOT_A_JOB_QUEUE", text),
         QueueError::Invalid(text) => Failure::invalid(text),
+        QueueError::Withheld(text) => Failure::new(StatusCode::CONFLICT, "SETTING_FIXED", text),
         QueueError::Other(problem) => problem.into(),
     }
 }

@@ -12,8 +12,10 @@ use http_body_util::{Full, StreamBody};
 use hyper::Response;
 use hyper::body::Frame;
 use tonic::body::Body;
+use waybill_protocol::internal::job_queue::{OwnSettings, is_queue_group};
 use waybill_protocol::job::{self, DeliveryToken};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::body::{parse, signed};
 use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR, worker_name};
@@ -24,7 +26,7 @@ use super::wire::{self, ReceiveAnswer, ReceivedMessage};
 use crate::messaging::new_message::is_reserved;
 use crate::messaging::{
     Caller, Delivery, FilterKind, LeaseSource, Messaging, PoppedMessage, Problem, Profile, Receive,
-    Subscription, decompress, delivery_name, rules,
+    Subscription, decompress, delivery_name, max_attempts, rules,
 };
 use crate::slots::Intake;
 
@@ -115,11 +117,11 @@ async fn answer(
     // With a name in the handle, every sidecar takes an extension as that worker's sign of life.
     let default_name = caller.client_id.split('@').next().filter(|name| !name.is_empty());
     names.worker = names.worker.or_else(|| default_name.map(str::to_owned));
-    Ok(respond(&core, names, lease, delivery))
+    Ok(respond(&core, names, lease, delivery).await)
 }
 
 /// Returns the response with the messages. Only the leases of a session are the sidecar's.
-pub(super) fn respond(
+pub(super) async fn respond(
     core: &Messaging,
     names: Names,
     lease: LeaseSource,
@@ -131,7 +133,9 @@ pub(super) fn respond(
             delivery.unwritten().first().map_or(0, |it| it.handle.invisible_time)
         }
     };
+    let group = core.known_group(&names.group, &names.topic).await;
     let writer = AnswerWriter {
+        group,
         delivery: Some(delivery),
         encoded: 0,
         names,
@@ -148,6 +152,7 @@ struct AnswerWriter {
     /// The number of messages in the parts so far.
     encoded: usize,
     names: Names,
+    group: Option<Arc<SubscriptionGroupConfig>>,
     is_session: bool,
     invisible_until: i64,
     body_max: usize,
@@ -207,6 +212,9 @@ impl AnswerWriter {
             invisible_until: self.invisible_until,
             ..ReceivedMessage::default()
         };
+        if self.group.as_ref().is_some_and(|group| is_last_attempt(group, stored)) {
+            message.last_attempt = Some(true);
+        }
         let body = add_all_but_body(&mut message, stored, self.body_max);
         let text = text_or_add_base64(&mut message, &body);
         message.write_json(text, out);
@@ -220,6 +228,15 @@ impl AnswerWriter {
             None => DeliveryToken { group: group.clone(), topic: topic.clone(), handle },
         }
     }
+}
+
+fn is_last_attempt(group: &SubscriptionGroupConfig, stored: &StoredMessage) -> bool {
+    let own = OwnSettings::of(&stored.properties).retries;
+    let retries = match own {
+        Some(retries) if is_queue_group(&group.attributes) => retries,
+        _ => i64::from(max_attempts(group)) - 1,
+    };
+    i64::from(stored.reconsume_times) >= retries
 }
 
 /// Returns a receipt handle as callers see it.

@@ -2,6 +2,7 @@
 
 use hyper::header::{AUTHORIZATION, HeaderName, PROXY_AUTHORIZATION};
 use serde_json::Value;
+use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::job;
 
 use super::body::{explain, parse_leniently};
@@ -12,24 +13,31 @@ use super::new_job::NewJob;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
 use crate::limits;
 use crate::messaging::new_message::TRACESTATE_BYTES_MAX;
-use crate::messaging::{IGNORED_DEADLINE, Problem, SentMessage, rules};
+use crate::messaging::{IGNORED_DEADLINE, NewMessage, Problem, SentMessage, rules};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
 const TRACEPARENT_BYTES_MAX: usize = 128;
 const IGNORED_UNIQUE_KEY: &str = "the unique key has no effect: this topic is not a job queue; \
     create one with waybill queue create";
+const IGNORED_SETTINGS: &str = "the job's own retries and timeout have no effect: this topic is \
+    not a job queue; create one with waybill queue create";
 
 /// The options of a job that a topic may ignore.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Options {
     deadline: bool,
     unique_key: bool,
+    own_settings: bool,
 }
 
 impl Options {
     fn of(job: &NewJob) -> Self {
-        Self { deadline: job.message.has_deadline(), unique_key: job.has_unique_key }
+        Self {
+            deadline: job.message.has_deadline(),
+            unique_key: job.has_unique_key,
+            own_settings: !own_settings(&job.message).is_empty(),
+        }
     }
 
     /// Returns the options among those of `jobs` that have no effect.
@@ -39,14 +47,39 @@ impl Options {
         Self {
             deadline: has_deadline && call.core.ignores_deadlines(topic).await,
             unique_key: has_unique_key && call.core.ignores_unique_keys(topic).await,
+            own_settings: jobs.iter().any(|job| job.own_settings)
+                && call.core.ignores_own_settings(topic).await,
         }
     }
 
     fn warnings(self, ignored: Self) -> Vec<String> {
         let deadline = (self.deadline && ignored.deadline).then_some(IGNORED_DEADLINE);
         let unique_key = (self.unique_key && ignored.unique_key).then_some(IGNORED_UNIQUE_KEY);
-        deadline.into_iter().chain(unique_key).map(str::to_owned).collect()
+        let mut warnings: Vec<_> =
+            deadline.into_iter().chain(unique_key).map(str::to_owned).collect();
+        if self.own_settings && ignored.own_settings {
+            warnings.push(IGNORED_SETTINGS.to_owned());
+        }
+        warnings
     }
+}
+
+fn own_settings(message: &NewMessage) -> OwnSettings {
+    OwnSettings::of_map(&message.user_properties)
+}
+
+/// Refuses a timeout above the queue's, from which a worker's pod has its time to finish.
+async fn check_timeout(call: &Call<'_>, message: &NewMessage) -> Result<(), Failure> {
+    let Some(own_ms) = own_settings(message).job_timeout_ms else { return Ok(()) };
+    let topic = &message.topic;
+    let Some(limit_ms) = call.core.shorter_job_timeout_ms(&call.caller(), topic, own_ms).await
+    else {
+        return Ok(());
+    };
+    Err(Failure::invalid(format!(
+        "the job's timeout of {own_ms} ms exceeds that of the job queue {topic}, {limit_ms} ms; \
+         raise the queue's, and give the other jobs a shorter one"
+    )))
 }
 
 pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
@@ -89,7 +122,11 @@ fn header(call: &Call<'_>, name: &str) -> Option<String> {
 }
 
 async fn store(call: &Call<'_>, job: NewJob) -> Reply {
-    let (options, mut one) = (Options::of(&job), vec![job.message]);
+    let options = Options::of(&job);
+    if options.own_settings {
+        Box::pin(check_timeout(call, &job.message)).await?;
+    }
+    let mut one = vec![job.message];
     if one.iter().any(|it| it.due_ms.is_some()) {
         Box::pin(call.core.drop_needless_delays(&call.caller(), &mut one)).await;
     }
@@ -115,10 +152,17 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let mut options = Vec::with_capacity(messages.len());
     let now_ms = call.core.clock.now_ms();
     for (index, message) in messages.into_iter().enumerate() {
-        let job = match malformed.get(&index) {
+        let mut job = match malformed.get(&index) {
             Some(error) => Err(explain(error)),
             None => convert(call, ids, now_ms, topic.clone(), message),
         };
+        let stated = job.as_ref().map(Options::of).unwrap_or_default();
+        if stated.own_settings
+            && let Ok(new) = &job
+            && let Err(failure) = Box::pin(check_timeout(call, &new.message)).await
+        {
+            job = Err(failure);
+        }
         let job = match job {
             Ok(job) => job,
             Err(failure) if partial == Some(true) => {
@@ -127,7 +171,7 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
             }
             Err(failure) => return Err(failure.in_entry("messages", index)),
         };
-        options.push(Options::of(&job));
+        options.push(stated);
         converted.push(job.message);
     }
     call.core.drop_needless_delays(&call.caller(), &mut converted).await;

@@ -102,7 +102,7 @@ async fn receive(
         shown_topic: shown.clone(),
         worker: Some(format!("{SESSION_MARK}{}", session_name(&worker, shown))),
     };
-    Ok(respond(&core, names, LEASE, delivery))
+    Ok(respond(&core, names, LEASE, delivery).await)
 }
 
 pub(super) async fn close(call: &Call<'_>) -> Reply {

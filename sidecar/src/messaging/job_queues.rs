@@ -1,7 +1,9 @@
-//! Creates a job queue on its first use, and describes it.
+//! Creates a job queue on its first use, changes its settings, and describes it.
 
 use waybill_admin::jobs::Counted;
-use waybill_protocol::internal::job_queue::{Definition, Parts, QueueRequest, Settings};
+use waybill_protocol::internal::job_queue::{
+    CodeError, CodeRecord, Definition, Intent, Parts, QueueRequest, Settings, stated_by_code,
+};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::{Caller, Messaging, Problem, permissions};
@@ -19,12 +21,23 @@ pub(crate) enum QueueError {
     Plain(String),
     /// Two settings exclude each other.
     Invalid(String),
+    /// A setting is not the code's to change.
+    Withheld(String),
     Other(Problem),
 }
 
 impl From<Problem> for QueueError {
     fn from(problem: Problem) -> Self {
         Self::Other(problem)
+    }
+}
+
+impl From<CodeError> for QueueError {
+    fn from(error: CodeError) -> Self {
+        match error {
+            CodeError::Withheld(text) => Self::Withheld(text),
+            CodeError::Invalid(text) => Self::Invalid(text),
+        }
     }
 }
 
@@ -39,13 +52,16 @@ pub(crate) struct OpenQueue {
     pub(crate) group: SubscriptionGroupConfig,
     /// No broker had it at the start of the call.
     pub(crate) is_new: bool,
+    /// The call has given a queue without stated settings its first.
+    pub(crate) has_stated: bool,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Messaging {
     /// Gives every broker that responds the job queue, with `settings` if none has it.
     ///
-    /// Only a new queue needs all permissions: a copy takes nothing from its caller.
+    /// Only a new queue and its first settings need all permissions: a copy takes nothing
+    /// from its caller.
     pub(crate) async fn open_queue(
         &self,
         caller: &Caller,
@@ -67,8 +83,15 @@ impl Messaging {
         }
         let lacks_peers = survey.brokers.len() > 1 && !joined.has_peers;
         let mut warnings = Vec::from_iter(lacks_peers.then(|| NO_PEERS.to_owned()));
+        // A part that exists alone may be the first of a JobQueue's.
+        let is_by_code = joined.topic.is_none() && joined.group.is_none();
+        let takes_settings = joined.takes_settings;
         let mut definition = joined.completed(name, settings).map_err(QueueError::Invalid)?;
-        let (mut complete, mut failure) = (0, None);
+        if is_by_code {
+            CodeRecord::begin(&mut definition.group, !settings.is_empty());
+        }
+        let mut complete = Vec::new();
+        let mut failure = None;
         for (broker, parts) in survey.brokers.iter().zip(&survey.parts) {
             if parts.definition().is_none() {
                 let request = QueueRequest::Complete(Box::new(definition.clone()));
@@ -85,13 +108,101 @@ impl Messaging {
                     }
                 }
             }
-            complete += 1;
+            complete
+                .push((broker.as_str(), parts.definition().unwrap_or_else(|| definition.clone())));
         }
-        if let Some(error) = failure.filter(|_| complete == 0) {
+        if let Some(error) = failure.filter(|_| complete.is_empty()) {
             return Err(error.into());
         }
-        self.messages.refresh_queue(&definition, complete);
-        Ok(OpenQueue { group: definition.group, is_new, warnings })
+        let mut has_stated = false;
+        if takes_settings {
+            let all = Operation::CreateQueue.needs(name, name);
+            let may_state = all.into_iter().all(|need| self.access.allows(&caller.identity, need));
+            let first = Some(settings).filter(|settings| may_state && !settings.is_empty());
+            match self.state_first(name, first, &mut complete).await {
+                Ok(is_first) => has_stated = is_first,
+                // The caller would go on with other settings than the queue is about to have.
+                Err(error) if error.is_retryable() && first.is_some() => return Err(error.into()),
+                Err(error) => warnings.push(format!("{name} has not taken its settings: {error}")),
+            }
+        }
+        let brokers = complete.len();
+        let definition = complete.into_iter().next().map_or(definition, |(_, first)| first);
+        self.messages.refresh_queue(&definition, brokers);
+        Ok(OpenQueue { group: definition.group, is_new, has_stated, warnings })
+    }
+
+    /// Gives the brokers at which no code has stated settings those of another, or else `first`.
+    ///
+    /// Returns whether it has offered `first`.
+    async fn state_first(
+        &self,
+        name: &str,
+        first: Option<&Settings>,
+        brokers: &mut [(&str, Definition)],
+    ) -> Result<bool, BackendError> {
+        let stated = |queue: &Definition| CodeRecord::of(&queue.group)?.stated();
+        let mut known = brokers.iter().find_map(|(_, queue)| stated(queue));
+        let mut is_first = false;
+        for (broker, queue) in brokers {
+            if CodeRecord::of(&queue.group).is_none() || stated(queue).is_some() {
+                continue;
+            }
+            let Some(settings) = known.as_ref().or(first) else { break };
+            is_first |= known.is_none();
+            let made = self.state_at(broker, name, settings, Intent::Open).await?;
+            // Of concurrent callers, all go on with the settings that won at the first broker.
+            known = known.or_else(|| stated(&made));
+            *queue = made;
+        }
+        Ok(is_first)
+    }
+
+    async fn state_at(
+        &self,
+        broker: &str,
+        name: &str,
+        settings: &Settings,
+        intent: Intent,
+    ) -> Result<Definition, BackendError> {
+        let request =
+            QueueRequest::State { name: name.to_owned(), settings: settings.to_map(), intent };
+        let parts = self.messages.queue_request(broker, name, &request).await?;
+        parts.definition().ok_or_else(|| BackendError::TopicNotFound(name.to_owned()))
+    }
+
+    /// Changes the settings of a job queue on all brokers, and returns its group.
+    ///
+    /// Nothing changes unless all brokers respond. If one fails after that, a repeat completes it.
+    pub(crate) async fn update_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+        settings: &Settings,
+    ) -> Result<SubscriptionGroupConfig, QueueError> {
+        let _permit = caller.admit_call()?;
+        let needs = Operation::CreateQueue.needs(name, name);
+        self.access.authorize(&caller.identity, needs).map_err(Problem::from)?;
+        let (survey, joined) = self.find_queue(name).await?;
+        if let Some(error) = survey.silent {
+            return Err(error.into());
+        }
+        let mut definition = joined.definition().ok_or(QueueError::NotFound)?;
+        if !joined.takes_settings {
+            return Err(BackendError::NotSupported.into());
+        }
+        // A broker without the queue copies it later.
+        let mut holders = Vec::new();
+        for (broker, parts) in survey.brokers.iter().zip(&survey.parts) {
+            let Some(queue) = parts.definition() else { continue };
+            stated_by_code(&queue.group, settings, Intent::Update)?;
+            holders.push(broker);
+        }
+        for broker in &holders {
+            definition = self.state_at(broker, name, settings, Intent::Update).await?;
+        }
+        self.messages.refresh_queue(&definition, holders.len());
+        Ok(definition.group)
     }
 
     /// Returns a job queue with the number of its jobs in each state.

@@ -46,7 +46,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live, logs::LogLimiter};
-use waybill_protocol::remoting::RetrySchedule;
+use waybill_protocol::remoting::{RetrySchedule, SubscriptionGroupConfig};
 
 use self::call_limits::CallLimits;
 pub(crate) use self::call_limits::WaitPermit;
@@ -151,6 +151,15 @@ impl Messaging {
             refusal_times: Mutex::default(),
             missing_groups: Mutex::default(),
         })
+    }
+
+    /// Returns the settings of a group that has just delivered messages, from the cache.
+    pub(crate) async fn known_group(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> Option<Arc<SubscriptionGroupConfig>> {
+        self.messages.group_config(group, Some(topic)).await.ok()
     }
 
     /// Returns the group's retry delay for a message with this many earlier deliveries.

@@ -7,6 +7,7 @@ use std::future::ready;
 
 use futures::future::join_all;
 use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::internal::job_queue::{DELAY_MAX_MS, is_queue_group};
 use waybill_protocol::internal::jobs::{HandleAnswer, HandleReport, HandleReports, NackCause};
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::job::{DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, shorten_error};
@@ -86,7 +87,12 @@ impl Messaging {
                 let admitted =
                     if is_admitted { Ok(()) } else { self.admit_reports(caller, subscription) };
                 is_admitted = admitted.is_ok();
-                match admitted.and_then(|()| self.report_entry(&token, report)) {
+                let mut checked = admitted;
+                let outcome = report.report.outcome;
+                if is_admitted && let Some(ms) = outcome.duration_ms() {
+                    checked = Box::pin(self.check_duration(subscription, outcome, ms)).await;
+                }
+                match checked.and_then(|()| report_entry(&token, report)) {
                     Ok(entry) => add_to_last(&mut shares, &mut capacity, index, token, entry),
                     Err(problem) => results.push((index, Err(problem))),
                 }
@@ -113,23 +119,27 @@ impl Messaging {
         Ok(())
     }
 
-    fn report_entry(
+    /// In a job queue, a snooze or a retry may wait as long as a delayed job.
+    async fn check_duration(
         &self,
-        token: &DeliveryToken,
-        WorkerReport { mut report, cause }: WorkerReport,
-    ) -> Result<HandleReport, Problem> {
-        report.check()?;
-        if let Some(ms) = report.outcome.duration_ms() {
-            rules::change_invisible_ms(ms, &self.config.get())?;
+        Subscription { group, topic }: Subscription<'_>,
+        outcome: JobOutcome,
+        ms: i64,
+    ) -> Result<(), Problem> {
+        match rules::change_invisible_ms(ms, &self.config.get()) {
+            Err(too_long @ Problem::InvisibleTooLong(_)) if outcome.ends_delivery() => {
+                let group = self.messages.group_config(group, Some(topic)).await?;
+                if !is_queue_group(&group.attributes) {
+                    return Err(too_long);
+                }
+                if ms > DELAY_MAX_MS {
+                    Err(Problem::InvisibleTooLong(DELAY_MAX_MS))
+                } else {
+                    Ok(())
+                }
+            }
+            checked => checked.map(drop),
         }
-        report.error = report.error.map(|error| shorten_error(&error, ERROR_BYTES_MAX));
-        let handle = &token.handle;
-        let (Ok(queue_id), Ok(offset)) = (handle.queue_id.try_into(), handle.offset.try_into())
-        else {
-            return Err(Problem::HandleMalformed("it names no delivery".to_owned()));
-        };
-        let handle_ms = Some(handle.invisible_time);
-        Ok(HandleReport { queue_id, offset, pop_time: handle.pop_time, handle_ms, report, cause })
     }
 
     async fn report_in_order(
@@ -283,6 +293,20 @@ impl Messaging {
         let invisible_until_ms = goes_on.then(|| handle.next_visible_time());
         Ok(Reported { token: DeliveryToken { handle, ..token }, invisible_until_ms })
     }
+}
+
+fn report_entry(
+    token: &DeliveryToken,
+    WorkerReport { mut report, cause }: WorkerReport,
+) -> Result<HandleReport, Problem> {
+    report.check()?;
+    report.error = report.error.map(|error| shorten_error(&error, ERROR_BYTES_MAX));
+    let handle = &token.handle;
+    let (Ok(queue_id), Ok(offset)) = (handle.queue_id.try_into(), handle.offset.try_into()) else {
+        return Err(Problem::HandleMalformed("it names no delivery".to_owned()));
+    };
+    let handle_ms = Some(handle.invisible_time);
+    Ok(HandleReport { queue_id, offset, pop_time: handle.pop_time, handle_ms, report, cause })
 }
 
 /// Returns the names of broker, group and topic.

@@ -1,5 +1,6 @@
 //! The rules for names, handles, durations and filters. Pure.
 
+use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 use waybill_protocol::{filter::Condition, handle::ReceiptHandle, names};
 
 use super::problem::Problem;
@@ -47,8 +48,9 @@ pub(crate) fn change_invisible_ms(wanted_ms: i64, config: &Config) -> Result<i64
 
 /// Clamps the delay of a retry. A client that follows its group's policy would repeat a rejected
 /// one forever.
-pub(crate) fn retry_delay_ms(wanted_ms: i64, config: &Config) -> i64 {
-    wanted_ms.clamp(0, config.max_invisible_time_ms.max(0))
+pub(crate) fn retry_delay_ms(wanted_ms: i64, is_job_queue: bool, config: &Config) -> i64 {
+    wanted_ms
+        .clamp(0, if is_job_queue { DELAY_MAX_MS } else { config.max_invisible_time_ms.max(0) })
 }
 
 fn invisible_ms(wanted_ms: i64, min_ms: i64, config: &Config) -> Result<i64, Problem> {

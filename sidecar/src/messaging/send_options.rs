@@ -2,7 +2,9 @@
 
 use waybill_protocol::deduplication::{DedupBy, Deduplication, is_unique};
 use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::group_settings::RENEW_MAX_TIME;
 use waybill_protocol::internal::job_queue::{UNIQUE_KEY, is_queue_topic};
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
 
 use super::{Caller, Messaging, NewMessage, Problem, permissions, rules};
@@ -29,6 +31,37 @@ impl Messaging {
             let by = Deduplication::of(&topic.attributes).map(|rule| rule.by);
             !is_unique(&topic.attributes) || by != Some(DedupBy::Property(UNIQUE_KEY))
         })
+    }
+
+    /// Returns whether a topic is known not to be a job queue.
+    pub(crate) async fn ignores_own_settings(&self, topic: &str) -> bool {
+        self.messages
+            .topic_config(topic)
+            .await
+            .is_ok_and(|topic| !is_queue_topic(&topic.attributes))
+    }
+
+    /// Returns a job queue's timeout if it is known to be below a job's own.
+    pub(crate) async fn shorter_job_timeout_ms(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        own_ms: i64,
+    ) -> Option<i64> {
+        // The send itself reports every other problem.
+        if !self.access.allows(&caller.identity, permissions::sending(topic))
+            || !is_queue_topic(&self.messages.topic_config(topic).await.ok()?.attributes)
+        {
+            return None;
+        }
+        let usual_ms = self.config.get().renew_max_time_ms;
+        let limit_ms = |group: &SubscriptionGroupConfig| {
+            RENEW_MAX_TIME.number(&group.attributes).unwrap_or(usual_ms)
+        };
+        // The limit may have been raised through another sidecar just now.
+        self.messages.forget_group_unless(topic, |group| limit_ms(group) >= own_ms);
+        let group = self.messages.group_config(topic, Some(topic)).await.ok()?;
+        Some(limit_ms(&group)).filter(|ms| *ms < own_ms)
     }
 
     /// Lifts the limit on the delays of messages that go to a job queue.

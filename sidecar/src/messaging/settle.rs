@@ -46,7 +46,7 @@ pub enum Outcome<'a> {
     },
 }
 
-/// The time until a redelivery. It is clamped to `maxInvisibleTimeMills`.
+/// The time until a redelivery. Outside job queues, it is clamped to `maxInvisibleTimeMills`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryDelay {
     /// This many milliseconds.
@@ -354,7 +354,9 @@ impl<'a> SettleCall<'a> {
                     AttemptCount::Interrupted => Cause::Interrupted,
                     AttemptCount::Crashed => Cause::HandlerDied,
                 };
-                LeaseUpdate::Nack { ms: rules::retry_delay_ms(ms, &self.core.config.get()), cause }
+                let is_job_queue = self.core.messages.is_queue_group(self.holder.group);
+                let ms = rules::retry_delay_ms(ms, is_job_queue, &self.core.config.get());
+                LeaseUpdate::Nack { ms, cause }
             }
             Outcome::Extend { ms, counts, may_be_retry: true } => {
                 LeaseUpdate::Extend { ms, cause: Cause::Nack { suspend: !counts } }

@@ -24,10 +24,17 @@ DEFAULTS = {
 }
 
 
-def put(sidecar: Caller, name: str, status: int = 200, namespace: str = "", **settings: Any) -> Any:
+def put(
+    sidecar: Caller,
+    name: str,
+    status: int = 200,
+    namespace: str = "",
+    method: str = "PUT",
+    **settings: Any,
+) -> Any:
     headers = {"x-mq-namespace": namespace}
     with contextlib.closing(http.client.HTTPConnection(sidecar.address, timeout=LIMIT_S)) as link:
-        link.request("PUT", f"/v1/queues/{name}", json.dumps(settings), headers)
+        link.request(method, f"/v1/queues/{name}", json.dumps(settings), headers)
         response = link.getresponse()
         answer = json.load(response)
     assert response.status == status, answer
@@ -87,10 +94,10 @@ def cluster(stack: contextlib.ExitStack, folder: Path) -> Cluster:
 
 
 def test_settings(cluster: Cluster) -> None:
-    """A call never changes a queue, and names the command that does."""
+    """A call does not change stated settings, and names the command that does."""
     sidecar, (broker,) = cluster.sidecar, cluster.brokers
     assert sidecar.call("queues/q", status=404)["error"]["code"] == "QUEUE_NOT_FOUND"
-    made = put(sidecar, "q", retries=None)
+    made = put(sidecar, "q", retries=5, rateLimit=None)
     assert made == {"name": "q", "created": True, "paused": False, "settings": DEFAULTS}
     wanted = {
         "retries": 0, "retryDelayMs": 0, "maxRetryDelayMs": 1500, "jobTimeoutMs": 6e4,

@@ -30,6 +30,12 @@ OPTIONS = {
     "once": True,
     "tenant": "acme",
     "uniqueKey": "index",
+    "uniqueUntil": "started",
+    "retries": 2,
+    "retryDelayMs": 1_000,
+    "maxRetryDelayMs": 60_000,
+    "retryJitterPercent": 20,
+    "jobTimeoutMs": 60_000,
 }
 NO_OPTIONS = {"body", "bodyBase64", "tag", "liteTopic"}
 INVALID = [
@@ -55,6 +61,9 @@ INVALID_OPTIONS = [
     ({"tenant": 17}, "must be a text"),
     ({"messageId": "a\nb"}, "control characters"),
     ({"once": False}, "can only be true"),
+    ({"uniqueUntil": "started"}, "needs a uniqueKey"),
+    ({"uniqueUntil": "soon", "uniqueKey": "a"}, "started or ended"),
+    ({"retryDelayMs": 2, "maxRetryDelayMs": 1}, "exceeds maxRetryDelayMs"),
     ({"keys": ["a b"]}, "without spaces"),
     ({"properties": {"a": 1}}, 'unlike "a"'),
     ({"delayMs": 1, "deliverAt": NOW_MS}, "exclude each other"),
@@ -75,7 +84,8 @@ def test_the_function_knows_every_field_of_a_send(shop):
     shop.queue("fields")
     shop.queue("fields-ordered", ordered=True)
     for name, value in OPTIONS.items():
-        shop.send("fields-ordered" if name == "messageGroup" else "fields", **{name: value})
+        options = {name: value} | ({"uniqueKey": "other"} if name == "uniqueUntil" else {})
+        shop.send("fields-ordered" if name == "messageGroup" else "fields", **options)
     assert shop.flush() == len(OPTIONS)
 
 

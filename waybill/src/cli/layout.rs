@@ -47,7 +47,11 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
         &["job send", "message send"],
         &[
             ("Scheduling", "delay priority tenant message-group expire-after"),
-            ("Deduplication", "unique-key id once"),
+            ("Deduplication", "unique-key unique-until id once"),
+            (
+                "Instead of the job queue's settings",
+                "retries retry-delay max-retry-delay retry-jitter-percent job-timeout",
+            ),
             ("Batches", "lines json-lines parallel"),
             ("Other options", "property lite-topic"),
         ],

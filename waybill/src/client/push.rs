@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
 use waybill_protocol::grpc::{CheckLeaseResponse, NoteErrorRequest};
+use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::job::{DeliveryToken, JobName, JobOutcome, JobState, Report};
 use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
 use waybill_sidecar::slots::stated;
@@ -36,6 +37,9 @@ pub(crate) struct Delivery {
     receipt_handle: String,
     /// Counts from 1.
     pub(crate) attempt: u32,
+    /// The job's own limit on attempts.
+    own_attempts: Option<u32>,
+    has_own_backoff: bool,
 }
 
 impl Delivery {
@@ -54,7 +58,10 @@ impl Topic {
     fn delivery(&self, message: &v2::Message) -> Delivery {
         let absent = v2::SystemProperties::default();
         let system = message.system_properties.as_ref().unwrap_or(&absent);
+        let own = OwnSettings::of_map(&message.user_properties);
         Delivery {
+            own_attempts: own.max_attempts(),
+            has_own_backoff: own.has_backoff(),
             topic: Arc::clone(&self.name),
             acks: self.acks.clone(),
             attempt: u32::try_from(system.delivery_attempt()).unwrap_or(1),
@@ -158,12 +165,21 @@ impl PushConsumer {
 
     /// Returns whether a job is known to get another attempt if this one fails.
     pub(crate) fn has_retry(&self, delivery: &Delivery) -> bool {
-        delivery.attempt < self.rules.borrow().max_attempts
+        delivery.attempt < self.max_attempts(delivery)
+    }
+
+    /// Returns whether a job is known to get no other attempt if this one fails.
+    pub(crate) fn is_last_attempt(&self, delivery: &Delivery) -> bool {
+        (1..=delivery.attempt).contains(&self.max_attempts(delivery))
+    }
+
+    fn max_attempts(&self, delivery: &Delivery) -> u32 {
+        delivery.own_attempts.unwrap_or_else(|| self.rules.borrow().max_attempts)
     }
 
     /// Returns whether a delivery is a retry in the second half of its job's attempts.
     pub(crate) fn is_late_retry(&self, delivery: &Delivery) -> bool {
-        delivery.attempt > (self.rules.borrow().max_attempts / 2).max(1)
+        delivery.attempt > (self.max_attempts(delivery) / 2).max(1)
     }
 
     /// Receives from the topic with this index. The result is empty if the long poll times out.
@@ -224,6 +240,15 @@ impl PushConsumer {
         delivery: &Delivery,
         delay: Option<Duration>,
     ) -> Result<(), CallError> {
+        // The broker would replace the delay of a plain nack with the job's own backoff.
+        if let Some(delay) = delay.filter(|_delay| delivery.has_own_backoff) {
+            let delay_ms = i64::try_from(delay.as_millis()).ok();
+            let report = Report::from(JobOutcome::Retry { delay_ms });
+            if self.client.report(&self.token(delivery), &report).await.is_ok() {
+                // The ack changes nothing in the broker. It frees the slot, and ends the renewal.
+                return self.ack(delivery).await;
+            }
+        }
         let delay = delay.map_or_else(|| self.retry_delay(delivery), |it| it.max(DELAY_MIN));
         self.client.change(&delivery.topic, self.group(), delivery.receipt(), delay).await.map(drop)
     }

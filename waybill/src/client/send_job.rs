@@ -19,11 +19,13 @@ pub(crate) struct JobOptions {
     pub(crate) is_once: bool,
     /// The key itself is among the message's properties.
     pub(crate) has_unique_key: bool,
+    /// These are among the properties too, but only a send over HTTP checks them.
+    pub(crate) has_own_settings: bool,
 }
 
 impl JobOptions {
     pub(crate) fn need_http(self) -> bool {
-        self.is_once || self.has_unique_key
+        self.is_once || self.has_unique_key || self.has_own_settings
     }
 }
 

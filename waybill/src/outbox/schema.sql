@@ -77,11 +77,16 @@ BEGIN
     BEGIN
         CASE option
         WHEN 'priority' THEN highest := 9;
-        WHEN 'delayMs' THEN highest := @delay_max@;
+        WHEN 'delayMs', 'retryDelayMs', 'maxRetryDelayMs' THEN highest := @delay_max@;
+        WHEN 'retries' THEN highest := 1000000;
+        WHEN 'retryJitterPercent' THEN highest := 100;
+        WHEN 'jobTimeoutMs' THEN lowest := 1000; highest := @delay_max@;
         WHEN 'expireAfterMs' THEN highest := 1e14;
         WHEN 'deliverAt', 'expireAt' THEN lowest := 1e12; highest := 1e14;
         WHEN 'messageId' THEN bytes := 512;
         WHEN 'messageGroup', 'tenant', 'uniqueKey' THEN bytes := 16384;
+        WHEN 'uniqueUntil' THEN
+            RETURN CASE WHEN content NOT IN ('started', 'ended') THEN 'must be started or ended' END;
         WHEN 'once' THEN
             RETURN CASE WHEN value <> 'true' THEN 'can only be true, as it is for every row' END;
         WHEN 'keys' THEN
@@ -103,7 +108,8 @@ BEGIN
         WHEN 'liteTopic' THEN RETURN 'does not apply to a job queue';
         ELSE
             RETURN 'is unknown; the options are priority, tenant, delayMs, deliverAt, '
-                'expireAfterMs, expireAt, uniqueKey, messageId, messageGroup, keys and properties';
+                'expireAfterMs, expireAt, uniqueKey, uniqueUntil, messageId, messageGroup, retries, '
+                'retryDelayMs, maxRetryDelayMs, retryJitterPercent, jobTimeoutMs, keys and properties';
         END CASE;
         IF bytes IS NOT NULL THEN
             IF kind <> 'string' OR btrim(content) = '' OR octet_length(content) > bytes
@@ -173,6 +179,10 @@ BEGIN
                     THEN 'expireAfterMs and expireAt exclude each other'
                 WHEN jsonb_exists_all(fields, '{priority,messageGroup}')
                     THEN 'priority and messageGroup exclude each other'
+                WHEN jsonb_exists(fields, 'uniqueUntil') AND NOT jsonb_exists(fields, 'uniqueKey')
+                    THEN 'uniqueUntil needs a uniqueKey'
+                WHEN (fields -> 'retryDelayMs') > (fields -> 'maxRetryDelayMs')
+                    THEN 'retryDelayMs exceeds maxRetryDelayMs'
                 WHEN due_ms - now_ms > @delay_max@ THEN 'deliverAt is over a year away'
             END;
             -- Durations count from this call, so that a late relay makes no job later still.

@@ -37,6 +37,7 @@ pub(super) struct Input {
     pub(super) token: String,
     /// Empty if no earlier delivery has stored one.
     pub(super) checkpoint: String,
+    pub(super) is_last_attempt: bool,
     pub(super) system: v2::SystemProperties,
     /// Those of the producer.
     pub(super) properties: BTreeMap<String, String>,
@@ -57,6 +58,7 @@ impl Input {
             topic: Arc::clone(&delivery.topic),
             group: Arc::clone(consumer.group()),
             token: consumer.token(delivery),
+            is_last_attempt: consumer.is_last_attempt(delivery),
             checkpoint: properties.remove(CHECKPOINT).unwrap_or_default(),
             system: message.system_properties.unwrap_or_default(),
             properties,
@@ -87,6 +89,7 @@ impl Input {
             ("CHECKPOINT", self.checkpoint.clone()),
             ("MESSAGE_ID", system.message_id.clone()),
             ("ATTEMPT", system.delivery_attempt().to_string()),
+            ("LAST_ATTEMPT", if self.is_last_attempt { "true" } else { "" }.to_owned()),
             ("TAG", system.tag().to_owned()),
             ("KEYS", system.keys.join(" ")),
             ("MESSAGE_GROUP", system.message_group().to_owned()),

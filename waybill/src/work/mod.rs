@@ -68,7 +68,8 @@ left.
 
 Its environment has WAYBILL_TOPIC, WAYBILL_GROUP, WAYBILL_MESSAGE_ID, WAYBILL_ATTEMPT, WAYBILL_TAG,
 WAYBILL_KEYS, WAYBILL_MESSAGE_GROUP, WAYBILL_PROPERTIES (JSON), WAYBILL_PROPERTY_<NAME>,
-WAYBILL_CHECKPOINT and WAYBILL_DELIVERY. A job with a trace has TRACEPARENT and TRACESTATE.
+WAYBILL_CHECKPOINT, WAYBILL_DELIVERY and WAYBILL_LAST_ATTEMPT, which is true or empty. A job with a
+trace has TRACEPARENT and TRACESTATE.
 
 A job that runs `waybill` itself connects as the worker does. With `waybill job`, it stores a
 checkpoint, reports its progress, or snoozes.

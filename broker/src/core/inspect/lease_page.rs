@@ -244,11 +244,13 @@ impl Inspector {
         let topic = self.state.catalog.topic_by_id(key.topic)?;
         let entry = self.state.entry_at(key, offset).ok().flatten();
         let settings = self.state.catalog.group(&group_topic.group_name)?;
+        let own = group_topic.notes.get(&self.state.store, (key.queue, offset)).own;
+        let of_group = RENEW_MAX_TIME.number(&settings.config.attributes);
         (!lease.is_deferred()).then(|| LeaseRow {
             // A sidecar goes on renewing a lease that an administrator has extended.
             renewed: lease.is_adoptable()
                 || (lease.changed_by == ChangedBy::Operator && !lease.client_chose_duration),
-            work_limit: RENEW_MAX_TIME.number(&settings.config.attributes),
+            work_limit: own.job_timeout_ms.into_iter().chain(of_group).min(),
             lease: self.lease_view(
                 &group_topic.group_name,
                 &topic.config.topic_name,
@@ -258,7 +260,7 @@ impl Inspector {
             ),
             first_pop_time: lease.first_pop_ms,
             deaths: lease.deaths,
-            max_attempts: group_topic.max_attempts.load(Ordering::Relaxed),
+            max_attempts: lease.max_attempts(group_topic.max_attempts.load(Ordering::Relaxed)),
             position: entry.map(|entry| entry.position),
             ..LeaseRow::default()
         })

@@ -62,7 +62,7 @@ impl LeftRetries {
         }
         match self {
             Self::Last { head_start_ms } => {
-                lease.counted() >= max_attempts.saturating_sub(1).max(1)
+                lease.counted() >= lease.max_attempts(max_attempts).saturating_sub(1).max(1)
                     && now_ms.saturating_sub(lease.deadline_ms()) < head_start_ms
             }
             Self::All => {

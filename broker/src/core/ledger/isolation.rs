@@ -48,7 +48,7 @@ impl Lease {
         };
         // Isolate the message while attempts remain.
         let failed = failed.saturating_add(self.uncharged_deaths());
-        let by_attempts = match max_attempts.saturating_sub(failed) {
+        let by_attempts = match self.max_attempts(max_attempts).saturating_sub(failed) {
             0 | 1 => 1,
             2 => 4,
             3 => 16,

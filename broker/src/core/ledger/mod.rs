@@ -51,6 +51,7 @@ mod pull;
 mod queue;
 pub(in crate::core) mod rates;
 mod reader;
+mod resting;
 mod shares;
 mod sources;
 pub(in crate::core) mod stalls;
@@ -69,6 +70,7 @@ pub use admission::{Allowance, Facts, GroupUsage, LeftRetries, admit};
 pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;
+pub(in crate::core) use lease::Rest;
 pub(in crate::core) use lite::LITE_QUEUE;
 pub use outage::SparedJobs;
 pub(in crate::core) use pick::WorkSource;
@@ -160,6 +162,21 @@ impl Ledger {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.ordered
+    }
+
+    /// Gives a job with a row its own limit on attempts. Returns the row if that has changed it.
+    pub(in crate::core) fn set_own_attempts(
+        &mut self,
+        queue: u32,
+        offset: u64,
+        attempts: Option<u32>,
+    ) -> Option<Lease> {
+        let attempts = attempts?;
+        let queue = self.queues.get_mut(&queue)?;
+        let before = queue.get(offset).filter(|lease| lease.own_attempts != attempts)?;
+        let lease = before.with_own_attempts(attempts);
+        queue.put(offset, lease);
+        Some(lease)
     }
 
     /// Lets the ack of a delivery finish its message even after a redelivery.

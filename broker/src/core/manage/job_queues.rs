@@ -1,7 +1,10 @@
-//! Finds and creates the two parts of a job queue.
+//! Finds and creates the two parts of a job queue, and gives it the settings that code states.
 
-use waybill_protocol::internal::job_queue::{Definition, Parts, check_name, is_queue_group};
-use waybill_protocol::remoting::SubscriptionGroupConfig;
+use waybill_protocol::internal::job_queue::{
+    Definition, Intent, Parts, Settings, check_name, is_queue_group, stated_by_code,
+};
+use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
+use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
 
 use super::Manager;
 use crate::core::state::create::new_group;
@@ -21,8 +24,56 @@ impl Manager {
             may_create: config.auto_create_topic_enable
                 && config.auto_create_subscription_group
                 && (topics_max == 0 || catalog.topic_count() < topics_max),
+            takes_settings: true,
             ..Parts::default()
         }
+    }
+
+    /// Durably gives a job queue the settings that code states.
+    ///
+    /// # Errors
+    /// The queue does not exist, code may not have these settings, or the store rejects writes.
+    pub(crate) async fn state_job_queue(
+        &self,
+        name: &str,
+        settings: &Settings,
+        intent: Intent,
+    ) -> Result<(), BrokerError> {
+        let change = |old: Option<&SubscriptionGroupConfig>| {
+            let old = old.filter(|old| is_queue_group(&old.attributes));
+            let old = old.ok_or_else(|| BrokerError::GroupNotFound(name.to_owned()))?;
+            stated_by_code(old, settings, intent)
+                .map_err(|error| BrokerError::InvalidParameter(error.to_string()))
+        };
+        // The topic comes first, because only a group that has yet to change brings a repeat here.
+        let before = self.state.group(name)?;
+        let wanted = change(Some(&before.config))?;
+        self.check_group(Some(&before), &wanted)?;
+        if wanted.consume_message_orderly != before.config.consume_message_orderly {
+            self.fit_topic(wanted).await?;
+        }
+        let made = self.put_group(name, change).await?;
+        // Other code may have stated its settings in between.
+        if intent == Intent::Open {
+            self.fit_topic(made.config.clone()).await?;
+        }
+        self.state.store.barrier().await?;
+        Ok(())
+    }
+
+    /// Gives a job queue's topic the type that suits the order of its group.
+    async fn fit_topic(&self, group: SubscriptionGroupConfig) -> Result<(), BrokerError> {
+        let model = Definition::of_group(group).topic;
+        let name = &model.topic_name;
+        let fit = |old: Option<&TopicConfig>| {
+            let mut topic = old.cloned().ok_or_else(|| BrokerError::TopicNotFound(name.clone()))?;
+            if MessageType::of(&topic.attributes) != MessageType::of(&model.attributes) {
+                topic.attributes.remove(DEFAULT_PRIORITY);
+                topic.attributes.extend(model.attributes.clone());
+            }
+            Ok(topic)
+        };
+        self.put_topic(name, fit).await.map(drop)
     }
 
     /// Durably creates the missing parts, unless the name has a plain topic or group.

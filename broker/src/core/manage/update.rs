@@ -14,7 +14,7 @@ use super::shrink::{ReadQueues, Reader};
 use crate::core::ledger::Ledger;
 use crate::core::state::catalog::reserved_hours;
 use crate::core::state::create::{check_group_name, check_topic_name};
-use crate::core::state::group_topic::lock_all;
+use crate::core::state::group_topic::{has_jitter, lock_all};
 use crate::core::state::named::named_topics;
 use crate::core::state::validate;
 use crate::error::BrokerError;
@@ -167,6 +167,7 @@ impl Manager {
         let expires = Expiry::of(&info.config.attributes).is_some();
         for group_topic in self.state.group_topics_of(info.id) {
             group_topic.expires.store(expires, Ordering::Relaxed);
+            group_topic.has_jitter.store(has_jitter(&info), Ordering::Relaxed);
         }
         let ordered = info.config.consume_message_orderly;
         if old.as_ref().is_some_and(|old| old.config.consume_message_orderly != ordered) {

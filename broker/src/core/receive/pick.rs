@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tracing::warn;
 use waybill_ops::budget::{Charge, MEMORY, SMALL_BYTES};
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_schedule::Shortfall;
 use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
@@ -183,6 +184,16 @@ impl Receiver {
             if let Some(payload) = reader.take(message.queue, message.offset) {
                 pick.payloads.push(payload);
             }
+        }
+        if !pick.payloads.is_empty() && is_queue_group(&group.config.attributes) {
+            let leased = (&pick.batch, pick.payloads.as_slice());
+            self.settle.apply_own_settings(
+                group_topic,
+                &mut ledger,
+                leased,
+                &mut changes,
+                &mut rows,
+            );
         }
         let bytes: usize = pick.payloads.iter().map(|(_, payload)| payload.len()).sum();
         if bytes > SMALL_BYTES {

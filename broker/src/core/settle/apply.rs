@@ -103,7 +103,12 @@ impl Settler {
                         Some(Ending::Succeeded),
                     ));
                 }
-                Outcome::Change(change) => {
+                Outcome::Change(mut change) => {
+                    if matches!(change.event, LeaseEvent::Nack | LeaseEvent::Timeout)
+                        && (has_notes || group_topic.has_jitter.load(Ordering::Relaxed))
+                    {
+                        change = edit.with_backoff(change);
+                    }
                     let effect =
                         if has_notes { edit.judge_change(change) } else { edit.change(change) };
                     effects.push(effect);
@@ -117,6 +122,10 @@ impl Settler {
                 Outcome::Stall(change) => {
                     effects.push(edit.change(change));
                     edit.note_release(&change, TimeLimit::Stall);
+                }
+                Outcome::OwnTimeout(change) => {
+                    effects.push(edit.change(change));
+                    edit.note_release(&change, TimeLimit::Own);
                 }
                 Outcome::Fail { delivery, position, payload } => {
                     let letter =

@@ -188,7 +188,8 @@ impl Settler {
         StrandedLease { job, lease, .. }: &StrandedLease,
     ) -> Option<OutageFailure> {
         let state = &*self.state;
-        if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
+        let max_attempts = of.max_attempts.load(Ordering::Relaxed);
+        if lease.attempts + lease.deaths < Lease::restore(*lease).max_attempts(max_attempts)
             || job.offset < state.floor.bounds(job.queue, &state.store).0
         {
             return None;

@@ -13,6 +13,7 @@
 //! - `write_watch`: the time that writes take
 //! - `pace`: checkpoints that outrun retention
 //! - `stalls`: attempts whose reports have ceased
+//! - `own_settings`, `retry_delays`: a job's own retries and timeout; backoff and jitter
 //! - `heartbeats`, `sessions`: the news of workers, and the news for them
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
@@ -34,10 +35,12 @@ mod last_attempts;
 pub(crate) mod late_outcomes;
 pub(crate) mod origin;
 pub(crate) mod outcome;
+mod own_settings;
 mod pace;
 mod release;
 mod reports;
 pub(crate) mod results;
+mod retry_delays;
 pub(crate) mod send_back;
 mod sessions;
 mod slow_pops;
@@ -64,6 +67,8 @@ pub struct Settler {
     pub(super) pace: CheckpointPace,
     /// By group. It is locked before any ledger.
     stalls: Mutex<BTreeMap<u32, StallWatch>>,
+    /// No other lock is taken under this one.
+    timed_attempts: Mutex<own_settings::TimedAttempts>,
     /// From the latest sample.
     write_delay: Mutex<write_watch::WriteDelay>,
 }
@@ -76,6 +81,7 @@ impl Settler {
             last_attempts: LastAttempts::default(),
             pace: CheckpointPace::default(),
             stalls: Mutex::default(),
+            timed_attempts: Mutex::default(),
             write_delay: Mutex::default(),
         }
     }

@@ -18,6 +18,8 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Change(LeaseChange),
     /// The same, at the stall timeout.
     Stall(LeaseChange),
+    /// The same, at the job's own timeout.
+    OwnTimeout(LeaseChange),
     /// The message becomes a dead letter at once. `position` is that of `payload` in the log.
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
     /// The worker says what becomes of the delivery, with facts about the job.

@@ -3,7 +3,6 @@
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::job::{CHECKPOINT, CHECKPOINT_BYTES_MAX, JobOutcome, Report, ReportError};
 use waybill_protocol::message::{peek_properties, properties};
-use waybill_protocol::remoting::RetrySchedule;
 
 use super::Settler;
 use super::ends::bytes_of_end;
@@ -195,12 +194,8 @@ impl Settler {
 
     fn check_report(&self, of: &GroupTopic, report: &Report) -> Result<(), BrokerError> {
         report.check().map_err(invalid)?;
-        let is_snooze = matches!(report.outcome, JobOutcome::Snooze { .. });
-        let max = if is_snooze {
-            waybill_protocol::internal::job_queue::DELAY_MAX_MS
-        } else {
-            limits::INVISIBLE_MS_MAX
-        };
+        let is_release = report.outcome.ends_delivery();
+        let max = if is_release { limits::RETRY_DELAY_MS_MAX } else { limits::INVISIBLE_MS_MAX };
         if let Some(ms) = report.outcome.duration_ms().filter(|ms| !(0..=max).contains(ms)) {
             return Err(invalid(format!("the duration is {ms} ms, expected 0 to {max}")));
         }
@@ -274,13 +269,6 @@ impl Settler {
             self.complete(of, &mut settlement).await?;
         }
         Ok(settlement.effects)
-    }
-
-    /// Returns the group's delay after an attempt.
-    pub(super) fn retry_delay_ms(&self, of: &GroupTopic, attempt: u32) -> i64 {
-        let group = self.state.catalog.group(&of.group_name);
-        let delay_ms = group.map_or(0, |group| RetrySchedule::of(&group.config).delay_ms(attempt));
-        delay_ms.min(limits::INVISIBLE_MS_MAX)
     }
 }
 

@@ -12,10 +12,11 @@ use super::Settler;
 use super::dead_letters::record_origin;
 use super::forward::Forward;
 use super::outcome::Effect;
+use super::retry_delays::chance;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::delay::{level_ms, leveled, note_timer};
 use crate::core::append::request::{OutgoingMessage, Send};
-use crate::core::ledger::{LeaseChange, LeaseEvent};
+use crate::core::ledger::{DeliveryRef, LeaseChange, LeaseEvent};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 
@@ -38,20 +39,22 @@ impl Settler {
     /// and `Appender::send`.
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
         let group = self.state.group(&back.forward.group)?;
-        let retries = u32::try_from(group.retries_for(back.retries)).unwrap_or(0);
         let Some(level) = u32::try_from(back.delay_level).ok() else {
             return self.forward_to_dead_letters(&back.forward).await;
         };
         let Some(handle) = back.forward.handle else {
-            return self.retry_copy(back, &group, retries, level).await;
+            return self.retry_copy(back, &group, level).await;
         };
         let group_topic =
             self.state.group_topic_by_name(&back.forward.group, &back.forward.topic)?;
+        let job = (handle.queue, handle.offset);
+        let own = group_topic.as_ref().map(|of| of.notes.get(&self.state.store, job).own);
+        let retries = group.retries_for(back.retries, &own.unwrap_or_default());
         let lease = group_topic.and_then(|group_topic| {
             group_topic.open_ledger()?.get(handle.queue, handle.offset).copied()
         });
         let attempts = lease.map_or(1, |lease| lease.delivered_attempt());
-        if attempts > retries {
+        if attempts > u32::try_from(retries).unwrap_or(0) {
             return self.forward_to_dead_letters(&back.forward).await;
         }
         let invisible_ms = match level {
@@ -71,14 +74,14 @@ impl Settler {
         &self,
         back: &SendBack,
         group: &GroupInfo,
-        retries: u32,
         level: u32,
     ) -> Result<(), BrokerError> {
         let position = back.forward.position;
         let message = StoredMessage::decode(&mut self.read_received(group, position).await?);
         let message = message.map_err(|error| BrokerError::Internal(error.to_string()))?;
         let earlier = u32::try_from(message.reconsume_times).unwrap_or(0);
-        if earlier >= retries {
+        let own = group.own_settings(&message.properties);
+        if earlier >= u32::try_from(group.retries_for(back.retries, &own)).unwrap_or(0) {
             return self.forward_to_dead_letters(&back.forward).await;
         }
         // As in Apache RocketMQ, zero retry queues disable retries.
@@ -98,7 +101,10 @@ impl Settler {
         record_origin(&mut raw, &message.topic, &id);
         properties::set(&mut raw, properties::REAL_TOPIC, &name);
         properties::set(&mut raw, properties::REAL_QID, &queue.to_string());
-        let (level, delay_ms) = self.retry_delay(group, level, earlier.saturating_add(1));
+        let chance = chance(DeliveryRef { queue, offset: position, pop_time_ms: 0 });
+        let failures = earlier.saturating_add(1);
+        let backoff_ms = own.delay_ms(&group.config, failures, chance);
+        let (level, delay_ms) = self.retry_delay(group, level, failures, backoff_ms);
         let delay = leveled(&raw, level, self.state.date().saturating_add(delay_ms));
         let copy = OutgoingMessage {
             flag: message.flag,
@@ -120,7 +126,13 @@ impl Settler {
 
     /// Returns the level that a retry copy shows after `failures` deliveries, and its delay in
     /// milliseconds. `asked` is the consumer's level, or 0.
-    fn retry_delay(&self, group: &GroupInfo, asked: u32, failures: u32) -> (u32, i64) {
+    fn retry_delay(
+        &self,
+        group: &GroupInfo,
+        asked: u32,
+        failures: u32,
+        backoff_ms: i64,
+    ) -> (u32, i64) {
         // Apache's retries begin at level 3, which is also the default policy.
         let level = if asked > 0 { asked } else { failures.saturating_add(2) };
         let (level, level_ms) = level_ms(&self.state.config.load().message_delay_level, level);
@@ -128,6 +140,6 @@ impl Settler {
         if asked > 0 || schedule == RetrySchedule::of(&SubscriptionGroupConfig::default()) {
             return (level, level_ms);
         }
-        (level, schedule.delay_ms(failures).min(self.append.delay_max_ms()))
+        (level, backoff_ms.min(self.append.delay_max_ms()))
     }
 }

@@ -95,7 +95,7 @@ impl Settler {
                 && lease.is_leased(now_ms)
                 && of.notes.reported_ms(delivery) <= Some(now_ms - timeout_ms)
             {
-                let delay_ms = self.retry_delay_ms(of, lease.delivered_attempt());
+                let delay_ms = self.retry_delay_ms(of, delivery, lease);
                 changes.push(LeaseChange {
                     client_chose_duration: Some(lease.client_chose_duration),
                     ..LeaseChange::new(delivery, delay_ms, LeaseEvent::Timeout)
@@ -115,7 +115,7 @@ impl Settler {
     }
 }
 
-fn buffer_of(client: &str, lease: &Lease) -> Option<Buffer> {
+pub(super) fn buffer_of(client: &str, lease: &Lease) -> Option<Buffer> {
     let holder = lease.holder;
     if !WorkerKind::of(client).may_buffer() {
         None

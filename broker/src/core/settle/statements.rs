@@ -274,8 +274,10 @@ impl Edit<'_> {
     pub(super) fn hand_over(&mut self, delivery: DeliveryRef) -> Effect {
         let Self { settler, group_topic: of, .. } = *self;
         let job @ (queue, offset) = (delivery.queue, delivery.offset);
-        let was_delivered =
-            self.ledger.get(queue, offset).is_some_and(|it| it.first_pop_ms != it.pop_time_ms);
+        let was_delivered = self
+            .ledger
+            .get(queue, offset)
+            .is_some_and(|lease| lease.is_released() || lease.first_pop_ms != lease.pop_time_ms);
         let effect = self.end(delivery, None, None);
         if effect != Effect::Ended {
             return effect;
@@ -309,7 +311,7 @@ impl Edit<'_> {
             // Until a redelivery, no other worker's checkpoint can be overwritten.
             _ => return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms },
         };
-        let of_group = || self.settler.retry_delay_ms(self.group_topic, lease.delivered_attempt());
+        let of_group = || self.settler.retry_delay_ms(self.group_topic, delivery, lease);
         self.change(LeaseChange::new(delivery, delay_ms.unwrap_or_else(of_group), event))
     }
 

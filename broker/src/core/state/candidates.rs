@@ -171,6 +171,12 @@ impl<'a> LogCandidates<'a> {
         self.away = Some(position);
     }
 
+    /// Lets the reader see a message that the store has yet to commit.
+    pub(in crate::core) fn preload(&mut self, queue: u32, offset: u64, payload: Bytes) {
+        let entry = Entry { offset, position: 0, len: 0, tag_hash: 0, store_time_ms: 0 };
+        self.found.push_back((queue, entry, payload));
+    }
+
     /// Takes the entry and payload of a message that was examined and found deliverable.
     pub(in crate::core) fn take(&mut self, queue: u32, offset: u64) -> Option<(Entry, Bytes)> {
         let at =

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use waybill_protocol::expiry::Expiry;
+use waybill_protocol::group_settings::RETRY_JITTER;
 
 use super::health::WorkerHealth;
 use super::job_stats::JobStats;
@@ -34,6 +35,8 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) max_attempts: AtomicU32,
     /// Whether the group has expiry on, which spares the pops of others a look at the settings.
     pub(in crate::core) expires: AtomicBool,
+    /// Whether the group's retries have jitter, which spares the nacks of others the same.
+    pub(in crate::core) has_jitter: AtomicBool,
     /// Whether the ledger may have released rows. It changes under the lock of the ledger.
     pub(in crate::core) has_released: AtomicBool,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
@@ -73,6 +76,7 @@ impl GroupTopic {
             group_name: group.config.group_name.clone(),
             max_attempts: AtomicU32::new(max_attempts(group)),
             expires: AtomicBool::new(Expiry::of(&group.config.attributes).is_some()),
+            has_jitter: AtomicBool::new(has_jitter(group)),
             has_released: AtomicBool::new(slot.ledger.released_len() > 0),
             ledger: Mutex::new(slot),
             stats: JobStats::default(),
@@ -118,6 +122,10 @@ impl GroupTopic {
 /// Returns the number of attempts that a message gets in a group.
 pub(in crate::core) fn max_attempts(group: &GroupInfo) -> u32 {
     u32::try_from(group.config.retry_max_times).unwrap_or(0).saturating_add(1)
+}
+
+pub(in crate::core) fn has_jitter(group: &GroupInfo) -> bool {
+    group.config.attributes.contains_key(RETRY_JITTER.key)
 }
 
 /// Locks several ledgers, which must be sorted by group and topic.

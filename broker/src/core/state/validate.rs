@@ -13,7 +13,7 @@ use crate::error::BrokerError;
 pub const QUEUES_MAX: i32 = 1024;
 
 /// Longest delay between two attempts, in milliseconds: seven days.
-const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;
+const DELAY_MS_MAX: i64 = crate::limits::RETRY_DELAY_MS_MAX;
 /// Maximum length of a list of retry delays. The last delay applies to all further attempts.
 const DELAYS_MAX: usize = 64;
 

@@ -4,6 +4,7 @@ use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::Command;
 
 use crate::Broker;
+use crate::core::TAKES_RESTS;
 use crate::error::BrokerError;
 use crate::server::{HandlerResult, ok, required_field};
 
@@ -23,8 +24,10 @@ pub(crate) async fn transfer(broker: &Broker, command: &Command) -> HandlerResul
 }
 
 pub(crate) async fn store(broker: &Broker, command: &Command) -> HandlerResult {
-    broker.core().manage.store_transferred(command.body.clone()).await?;
-    Ok(ok())
+    let is_taken = Box::pin(broker.core().manage.store_transferred(command.body.clone())).await?;
+    let mut answer = ok();
+    answer.ext.set(TAKES_RESTS, is_taken.to_string());
+    Ok(answer)
 }
 
 pub(crate) async fn share_readers(broker: &Broker, command: &Command) -> HandlerResult {

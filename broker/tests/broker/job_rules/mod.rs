@@ -1,6 +1,9 @@
-//! Expiry, unique keys, and the cancellation or retry of selected jobs.
+//! Expiry, unique keys, a job's own settings, long waits, and the cancellation or retry of selected jobs.
 
 mod expiry;
+mod job_queue;
+mod long_waits;
+mod own_settings;
 mod selections;
 mod unique;
 

@@ -94,6 +94,23 @@ async fn a_result_that_outlasts_its_message_still_makes_a_repeat() {
 }
 
 #[tokio::test]
+async fn a_snooze_of_a_year_outlasts_retention() {
+    let mut rig = rig();
+    create(&rig, &Settings::default()).await;
+    rig.send("t", "snoozed").await;
+    end(&rig, JobOutcome::Snooze { delay_ms: Some(366 * DAY) }).await;
+    for _round in 0..2 {
+        assert_eq!(next_round(&rig).await.moved, 1);
+        rig = rebuilt(rig).await;
+    }
+    pass(&rig, 366 * DAY - 147 * HOUR).await;
+    assert_eq!(status(&rig, "snoozed").await.expect("the job").state, JobState::Retrying);
+    assert!(rig.pop("t", "t", 1, HOUR).await.is_empty());
+    pass(&rig, 2 * HOUR).await;
+    assert_eq!(rig.drain_ids("t", "t").await, ["snoozed"]);
+}
+
+#[tokio::test]
 async fn only_a_job_queue_takes_a_delay_of_a_year() {
     let delayed =
         |days: i64| send("due", &[(properties::TIMER_DELAY_MS, &(days * DAY).to_string())]);

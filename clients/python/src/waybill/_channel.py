@@ -103,6 +103,18 @@ class Channel(ABC):
             settings = self._settings = dict(response["settings"])
         return settings
 
+    async def update(self, changes: Fields) -> None:
+        """Changes settings, by default to the stated ones. It creates a queue that is missing."""
+        path, stated = f"queues/{self.queue.name}", self.queue.settings
+
+        async def call() -> Fields:
+            response = await self.transport.call("PUT", path, stated)
+            if response.get("apiLevel", 0) < API_LEVEL:
+                raise server_too_old()
+            return await self.transport.call("PATCH", path, encode(changes) if changes else stated)
+
+        self._settings = dict((await self.repeat(call, self.timeout))["settings"])
+
     async def send(self, message: Fields, waits_for_room: bool = True) -> str:
         """Stores a job once, and returns its id. It adds to the message."""
         has_key = "messageId" in message or "uniqueKey" in message

@@ -126,7 +126,6 @@ class Child(Link[Begin | Stop]):
         if self._board and begin.cell is not None:
             delivery.borrow(Cell(self._board, begin.cell, begin.session))
         self._attempt = Attempt(delivery)
-        self._attempt.job.is_last_attempt = begin.is_last_attempt
         self._jobs.put_nowait((self._attempt, registry))
 
 

@@ -62,7 +62,6 @@ class Setup(msgspec.Struct):
 class Begin(msgspec.Struct, tag=True, array_like=True):
     queue: int
     message: Message
-    is_last_attempt: bool
     session: str
     cell: int | None
 

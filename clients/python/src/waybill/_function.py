@@ -5,7 +5,7 @@ import functools
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, cast
 
 from . import _depth, _trace
 from ._call import Call, Definition
@@ -14,6 +14,7 @@ from ._client import Client
 from ._hooks import Hooks, write_metadata
 from ._job import Job
 from ._run import Run
+from ._settings import stated
 from ._signature import Signature
 from ._transport import block
 from ._wire import Duration, Fields, check_name, millis, present
@@ -69,9 +70,15 @@ class Function(Definition[R], Generic[P, R]):
         delay: Duration | datetime | None = None,
         expires: Duration | datetime | None = None,
         unique_key: str | None = None,
+        unique_until: Literal["started", "ended"] | None = None,
         id: str | None = None,
         order_key: str | None = None,
         metadata: Mapping[str, str] | None = None,
+        retries: int | None = None,
+        retry_delay: Duration | None = None,
+        max_retry_delay: Duration | None = None,
+        retry_jitter_percent: int | None = None,
+        job_timeout: Duration | None = None,
         transaction: object = None,
     ) -> F:
         """Returns a copy whose jobs have these options.
@@ -84,9 +91,15 @@ class Function(Definition[R], Generic[P, R]):
             delay: The job is due after this duration of up to a year, or at this time.
             expires: No attempt begins this long after the job is due, or after this time.
             unique_key: While a job with this key is unfinished, `send` returns that job.
+            unique_until: With "started", the key is free as soon as the job has begun.
             id: While the server retains a job with this id, `send` returns that job.
             order_key: In an ordered queue, jobs with the same key run one at a time, in order.
             metadata: Texts that the job gets beside its arguments. They add to earlier ones.
+            retries: The attempts after the first, instead of the queue's.
+            retry_delay: The time before the first retry, instead of the queue's.
+            max_retry_delay: The longest such time, instead of the queue's.
+            retry_jitter_percent: The most by which chance shortens it, instead of the queue's.
+            job_timeout: The longest attempt. It cannot exceed the queue's.
             transaction: A connection or session of PostgreSQL. The job exists if and only if its
                 current transaction commits.
         """
@@ -94,7 +107,18 @@ class Function(Definition[R], Generic[P, R]):
             raise ValueError(f"priority must be from 0 to 9, not {priority!r}")
         check_texts(tenant=tenant, unique_key=unique_key, order_key=order_key)
         fields = self._fields | present(
-            priority=priority, tenant=tenant, uniqueKey=unique_key, messageGroup=order_key
+            priority=priority,
+            tenant=tenant,
+            uniqueKey=unique_key,
+            uniqueUntil=unique_until,
+            messageGroup=order_key,
+        )
+        fields |= stated(
+            retries=retries,
+            retry_delay=retry_delay,
+            max_retry_delay=max_retry_delay,
+            retry_jitter_percent=retry_jitter_percent,
+            job_timeout=job_timeout,
         )
         if id is not None:
             fields |= {"messageId": check_id(id), "once": True}

@@ -32,7 +32,7 @@ class Job:
         id: The same in every attempt.
         function: The name of its function.
         attempt: From 1.
-        is_last_attempt: Whether the queue allows no retry after this attempt.
+        is_last_attempt: Whether no retry follows a failure of this attempt.
         metadata: What the sender has added beside the arguments.
         tenant: The sender's option.
         tick: The planned time in UTC, if a schedule has sent the job.
@@ -62,14 +62,14 @@ class Job:
 
     @classmethod
     def _receive(cls, delivery: Delivery) -> "Job":
-        message, settings = delivery.message, delivery.channel._settings
+        message = delivery.message
         properties = message.properties
         job = cls(
             id=message.message_id,
             attempt=message.delivery_attempt,
             tenant=properties.get("tenant"),
             function=message.tag,
-            is_last_attempt=settings is not None and message.delivery_attempt > settings["retries"],
+            is_last_attempt=message.last_attempt,
             metadata=read_metadata(properties) if properties else None,
         )
         job._delivery, job._checkpoint = delivery, delivery.checkpoint

@@ -79,6 +79,8 @@ async def jobs(
     channel: Channel, selection: Fields, with_arguments: bool
 ) -> AsyncGenerator[Status, None]:
     cursor = None
+    if with_arguments:
+        selection = selection | {"include": "message"}
 
     async def ask() -> Page:
         query = urlencode(selection | present(max=PAGE_JOBS, cursor=cursor), quote_via=quote)
@@ -90,7 +92,9 @@ async def jobs(
         page = await channel.repeat(ask, channel.timeout)
         for job in page.jobs:
             status = read_status(job)
-            if with_arguments and (record := await read_record(channel, status.id)):
+            # A page has only so much room for messages.
+            is_left_out = with_arguments and "message" not in job
+            if is_left_out and (record := await read_record(channel, status.id)):
                 status = dataclasses.replace(status, arguments=read_status(record).arguments)
             yield status
         if not (cursor := page.next):

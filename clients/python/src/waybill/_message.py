@@ -14,6 +14,7 @@ class Message(msgspec.Struct, rename="camel", omit_defaults=True, kw_only=True):
     delivery_attempt: int
     properties: dict[str, str]
     delivery: str = ""
+    last_attempt: bool = False
     tag: str = ""
     body: str | None = None
     body_base64: str | None = None

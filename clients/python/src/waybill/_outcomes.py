@@ -82,12 +82,18 @@ def nack_for(error: BaseException) -> Fields:
 def describe(error: BaseException) -> str:
     if isinstance(error, Fail | RetryAfter):
         text = str(error) or type(error).__name__
+        if error.__cause__:
+            text += f"\nCaused by {with_traceback(error.__cause__)}"
     else:
-        # Unlike `str`, this survives an exception whose own `__str__` raises.
-        report = traceback.TracebackException.from_exception(error)
-        while report.stack and report.stack[0].filename.startswith(OWN_FILES):
-            del report.stack[0]  # The library's frames would crowd out the job's.
-        text = f"{type(error).__name__}: {report}\n{''.join(report.format()).rstrip()}"
+        text = with_traceback(error)
     if len(text) > 2 * ERROR_END_CHARS:
         text = f"{text[:ERROR_END_CHARS]}…{text[-ERROR_END_CHARS:]}"
     return printable(text)
+
+
+def with_traceback(error: BaseException) -> str:
+    # Unlike `str`, this survives an exception whose own `__str__` raises.
+    report = traceback.TracebackException.from_exception(error)
+    while report.stack and report.stack[0].filename.startswith(OWN_FILES):
+        del report.stack[0]  # The library's frames would crowd out the job's.
+    return f"{type(error).__name__}: {report}\n{''.join(report.format()).rstrip()}"

@@ -152,7 +152,7 @@ class ChildAttempt(Attempt):
             raise Stopped(job._stopping)
         index = cell.index if cell else None
         self._process = process
-        begin = Begin(self.queue_index, self._message, job.is_last_attempt, self.session, index)
+        begin = Begin(self.queue_index, self._message, self.session, index)
         done = await process.run(begin)
         self._process = None
         if done:

@@ -3,7 +3,7 @@
 import functools
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec.json import encode
@@ -20,9 +20,13 @@ from ._job import Job
 from ._manage import State
 from ._registry import Registry
 from ._schedule import Missed, Overlap, Schedules, settings_of
+from ._settings import QueueSettings, stated, to_fields
 from ._threads import Threads
 from ._transport import block
-from ._wire import Duration, Fields, Status, check_name, check_queue_name, millis, present
+from ._wire import Duration, Fields, Status, check_name, check_queue_name, present
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -44,7 +48,7 @@ class Decorator(Protocol):
 
 
 class Queue:
-    """A job queue. Its first use creates it with these settings, and never changes an existing one.
+    """A job queue. It takes the settings of the first code that states any; `update` changes them.
 
     Args:
         name: Letters, digits, `_` and `-`.
@@ -53,6 +57,7 @@ class Queue:
         retries: The attempts after the first; by default 5.
         retry_delay: The time before the first retry, which doubles with each; by default 5 s.
         max_retry_delay: By default an hour.
+        retry_jitter_percent: Each delay is shorter by a random part of up to this percentage.
         job_timeout: The longest attempt; by default three hours.
         stall_timeout: The longest time without progress or a checkpoint.
         expire_after: No attempt begins this long after a job is due.
@@ -74,6 +79,7 @@ class Queue:
         retries: int | None = None,
         retry_delay: Duration | None = None,
         max_retry_delay: Duration | None = None,
+        retry_jitter_percent: int | None = None,
         job_timeout: Duration | None = None,
         stall_timeout: Duration | None = None,
         expire_after: Duration | None = None,
@@ -85,21 +91,21 @@ class Queue:
         max_unfinished: int | None = None,
         max_unfinished_bytes: int | None = None,
     ) -> None:
-        settings = present(
-            ordered=ordered,
+        settings = present(ordered=ordered) | stated(
             retries=retries,
-            retryDelayMs=millis(retry_delay),
-            maxRetryDelayMs=millis(max_retry_delay),
-            jobTimeoutMs=millis(job_timeout),
-            stallTimeoutMs=millis(stall_timeout),
-            expireAfterMs=millis(expire_after),
-            keepFailedMs=millis(keep_failed),
-            concurrencyLimit=concurrency_limit,
-            tenantConcurrencyLimit=tenant_concurrency_limit,
-            rateLimit=rate_limit,
-            tenantRateLimit=tenant_rate_limit,
-            maxUnfinished=max_unfinished,
-            maxUnfinishedBytes=max_unfinished_bytes,
+            retry_delay=retry_delay,
+            max_retry_delay=max_retry_delay,
+            retry_jitter_percent=retry_jitter_percent,
+            job_timeout=job_timeout,
+            stall_timeout=stall_timeout,
+            expire_after=expire_after,
+            keep_failed=keep_failed,
+            concurrency_limit=concurrency_limit,
+            tenant_concurrency_limit=tenant_concurrency_limit,
+            rate_limit=rate_limit,
+            tenant_rate_limit=tenant_rate_limit,
+            max_unfinished=max_unfinished,
+            max_unfinished_bytes=max_unfinished_bytes,
         )
         self._spec = QueueSpec(check_queue_name(name), encode(settings))
         self._client = client or _client.default
@@ -117,19 +123,54 @@ class Queue:
     @overload
     def job(self, handler: Callable[Concatenate[Job, P], R], /) -> Function[P, R]: ...
     @overload
-    def job(self, /, *, name: str) -> Decorator: ...
-    def job(self, handler: Callable[..., Any] | None = None, /, *, name: str | None = None) -> Any:
+    def job(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        retries: int | None = None,
+        retry_delay: Duration | None = None,
+        max_retry_delay: Duration | None = None,
+        retry_jitter_percent: int | None = None,
+        job_timeout: Duration | None = None,
+    ) -> Decorator: ...
+    def job(
+        self,
+        handler: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        retries: int | None = None,
+        retry_delay: Duration | None = None,
+        max_retry_delay: Duration | None = None,
+        retry_jitter_percent: int | None = None,
+        job_timeout: Duration | None = None,
+    ) -> Any:
         """Decorates a `def` or `async def` whose first parameter is a `Job`.
 
-        Workers find the function by `name`, which is its own by default.
+        Workers find the function by `name`, which is its own by default. The other arguments go
+        with each of its jobs, as in `Function.options`.
         """
+        own = stated(
+            retries=retries,
+            retry_delay=retry_delay,
+            max_retry_delay=max_retry_delay,
+            retry_jitter_percent=retry_jitter_percent,
+            job_timeout=job_timeout,
+        )
         if handler is None:
-            return functools.partial(self.job, name=name)
+            return functools.partial(self._define, name=name, own=own)
+        return self._define(handler, name, own)
+
+    def _define(
+        self, handler: Callable[..., Any], name: str | None, own: Fields
+    ) -> Function[..., Any]:
         if not callable(handler):
             raise TypeError(f"expected a function; for a name, use @queue.job(name={handler!r})")
         name = handler.__name__ if name is None else name
         hooks = self._registry.hooks
         function: Function[..., Any] = Function(self._client, self._spec, hooks, handler, name)
+        function._fields |= own
         self._registry.add_function(function)
         return function
 
@@ -255,6 +296,17 @@ class Queue:
         await self._drainer(drain, Threads()).run()
         return drain.count()
 
+    def update(self, **settings: "Unpack[QueueSettings]") -> None:
+        """Gives the queue these settings, or without any those that this object was created with.
+
+        None restores a default. Raises `Rejected` if an administrator has decided a setting.
+        """
+        block(self._channel(True).update(to_fields(settings)))
+
+    async def aupdate(self, **settings: "Unpack[QueueSettings]") -> None:
+        """Like `update`, for asyncio."""
+        await self._channel(False).update(to_fields(settings))
+
     def counts(self) -> dict[str, int]:
         """Returns the number of jobs in each state. Snoozed jobs count as `retrying`."""
         return block(_manage.counts(self._channel(True)))
@@ -279,7 +331,7 @@ class Queue:
             function: A function of this queue, or its name.
             tenant: The sender's option.
             error: A part of the last error.
-            arguments: Whether to read each job's arguments, which takes a request for each.
+            arguments: Whether to read each job's arguments.
         """
         selection = self._select(state, function, tenant, error)
         return _manage.iterate(_manage.jobs(self._channel(True), selection, arguments))

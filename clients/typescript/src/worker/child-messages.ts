@@ -16,7 +16,7 @@ export interface Assignment {
 }
 
 export type ToChild =
-  | { waybill: "job"; queue: number; message: wire.Received; isLastAttempt: boolean }
+  | { waybill: "job"; queue: number; message: wire.Received }
   | { waybill: "stop"; reason: Stopped["reason"] }
   | { waybill: "exit" };
 

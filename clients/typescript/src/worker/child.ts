@@ -69,7 +69,7 @@ function runJobs(sources: Source[], tellsMemory: boolean): Promise<void> {
   return new Promise((resolve) => {
     const onOrder = (order: ToChild | undefined) => {
       if (order?.waybill === "job") {
-        delivery = new Delivery(sources[order.queue] as Source, order.message, order.isLastAttempt);
+        delivery = new Delivery(sources[order.queue] as Source, order.message);
         delivery.run().then(report, (error) => report(["nack", { error: describeError(error) }]));
       } else if (order?.waybill === "stop") {
         delivery?.stop(order.reason);

@@ -47,7 +47,7 @@ export class LocalRunner implements Runner {
   }
 
   accept(source: Source, message: wire.Received): Attempt {
-    const delivery = new Delivery(source, message, source.queue.isLastAttempt(message));
+    const delivery = new Delivery(source, message);
     const slot = this.#slots.occupy(message.delivery ?? "");
     return {
       run: () => delivery.run(),

@@ -72,8 +72,7 @@ export class Supervisor implements Runner {
     return {
       run: () => {
         const queue = this.sources.indexOf(source);
-        const isLastAttempt = source.queue.isLastAttempt(message);
-        send(child, { waybill: "job", queue, message, isLastAttempt });
+        send(child, { waybill: "job", queue, message });
         return new Promise((resolve) => (child.resolve = resolve));
       },
       stop: (reason) => {

@@ -31,7 +31,7 @@ pub enum Operation {
     Redrive,
     /// Mark dead letters as dealt with.
     Dismiss,
-    /// Create a job queue by its first use.
+    /// Create a job queue by its first use, and change the settings that are left to code.
     CreateQueue,
     /// Change topics, groups, users and brokers.
     Administer,

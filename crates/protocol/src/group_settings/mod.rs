@@ -125,6 +125,16 @@ settings! {
         absent: Absent::Means("no limit"),
     }
 
+    /// Shorten each retry's delay by a random part of up to this percentage
+    RETRY_JITTER {
+        key: "waybill.retry.jitter.percent",
+        option: "retry-jitter-percent",
+        field: "retry.jitterPercent",
+        label: "retry jitter in percent",
+        kind: Kind::Number(0, 100),
+        absent: Absent::Means("0"),
+    }
+
     /// Time in the queue after which a job expires: no attempt begins later
     EXPIRE_AFTER {
         key: "waybill.expire.after",

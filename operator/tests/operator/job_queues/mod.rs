@@ -61,14 +61,14 @@ async fn the_resource_and_the_command_make_the_same_queue() {
         "retries": 5000, "retryDelay": "1.5s", "maxRetryDelay": "48h", "jobTimeout": "1h30m",
         "stallTimeout": "90s", "expireAfter": "1m500ms", "keepFailed": "1h", "concurrencyLimit": 7,
         "rateLimit": "30/m", "tenantConcurrencyLimit": 2, "tenantRateLimit": 3,
-        "maxUnfinished": 100, "maxUnfinishedBytes": "1Mi",
+        "maxUnfinished": 100, "maxUnfinishedBytes": "1Mi", "retryJitterPercent": 30,
     });
     let all_in_ms = json!({
         "retries": 5000, "retryDelayMs": 1500, "maxRetryDelayMs": 172_800_000,
         "jobTimeoutMs": 5_400_000, "stallTimeoutMs": 90_000, "expireAfterMs": 60_500,
         "keepFailedMs": 3_600_000, "concurrencyLimit": 7, "rateLimit": "30/m",
         "tenantConcurrencyLimit": 2, "tenantRateLimit": "3/s",
-        "maxUnfinished": 100, "maxUnfinishedBytes": 1_048_576,
+        "maxUnfinished": 100, "maxUnfinishedBytes": 1_048_576, "retryJitterPercent": 30,
     });
     let (broker, model) = (TestBroker::start().await, TestBroker::start().await);
     for (name, mut spec, settings) in [

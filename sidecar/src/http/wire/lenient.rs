@@ -8,13 +8,14 @@ use serde_json::{Error, Map, Result, Value, from_value};
 use super::{Ack, Entries, Extend, Join, Message, Messages, Nack, Progress, ScheduleSettings};
 
 /// Fields of printed messages that describe an earlier send, and that a copy does not keep.
-const OF_EARLIER_SEND: [&str; 8] = [
+const OF_EARLIER_SEND: [&str; 9] = [
     "topic",
     "queueId",
     "offset",
     "bornTimestamp",
     "storeTimestamp",
     "deliveryAttempt",
+    "lastAttempt",
     "receiptHandle",
     "acked",
 ];
@@ -145,7 +146,9 @@ fn fields(json: &str) -> Result<Map<String, Value>> {
             "properties" => properties(value)?.into(),
             "until" => serde_json::from_str(value)?,
             "progress" => serde_json::to_value(progress(value))?,
-            "priority" | "delayMs" | "deliverAt" | "expireAfterMs" | "expireAt" | "invisibleMs" => {
+            "priority" | "delayMs" | "deliverAt" | "expireAfterMs" | "expireAt" | "invisibleMs"
+            | "retries" | "retryDelayMs" | "maxRetryDelayMs" | "retryJitterPercent"
+            | "jobTimeoutMs" => {
                 let wrong = || Error::custom(format!("{name} is not a whole number from 0"));
                 whole(&text(value)?).ok_or_else(wrong)?.into()
             }

@@ -65,6 +65,29 @@ pub struct Message {
     /// A job queue has one unfinished job with this key. It is the property `uniqueKey`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_key: Option<String>,
+    /// When the job frees its unique key: once it has `ended`, the default, or `started`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_until: Option<String>,
+    /// The attempts after the first, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub retries: Option<u64>,
+    /// The delay of the first retry, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub retry_delay_ms: Option<u64>,
+    /// The longest delay of a retry, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub max_retry_delay_ms: Option<u64>,
+    /// The most by which chance shortens a retry's delay, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub retry_jitter_percent: Option<u64>,
+    /// How long one attempt may take, up to the job queue's timeout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub job_timeout_ms: Option<u64>,
     /// The fields of an earlier send, if this is the copy of a printed message.
     #[serde(skip)]
     pub copied_fields: Vec<&'static str>,
@@ -215,6 +238,9 @@ pub struct ReceivedMessage {
     pub delivery: Option<String>,
     /// The attempt, from 1.
     pub delivery_attempt: i32,
+    /// True if no retry follows a failure of this attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_attempt: Option<bool>,
     /// The end of the lease.
     pub invisible_until: i64,
     /// The last checkpoint of an earlier delivery.

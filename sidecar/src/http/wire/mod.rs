@@ -29,7 +29,9 @@ pub use self::lenient::{Lenient, Malformed};
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
-pub use self::queues::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference};
+pub use self::queues::{
+    API_LEVEL, OpenedQueue, Queue, QueueChanges, QueueSettings, SettingDifference, UpdatedQueue,
+};
 pub use self::read::{ReadAnswer, ReadMessage};
 pub use self::schedules::{
     DeclarationAnswer, DeclaredSchedule, DeclaredSchedules, OldTick, Schedule, ScheduleDeletion,

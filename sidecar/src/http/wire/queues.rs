@@ -69,6 +69,37 @@ pub struct OpenedQueue {
     pub warnings: Option<Vec<String>>,
 }
 
+/// New values for some settings of a job queue.
+#[derive(Debug)]
+pub struct QueueChanges;
+
+impl JsonSchema for QueueChanges {
+    fn schema_name() -> Cow<'static, str> {
+        "QueueChanges".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = QueueSettings::json_schema(generator).to_value();
+        schema["description"] = "New values for some settings. Null restores a default.".into();
+        for field in FIELDS {
+            let kind = &mut schema["properties"][field.name]["type"];
+            *kind = json!([kind.take(), "null"]);
+        }
+        schema.try_into().unwrap_or_default()
+    }
+}
+
+/// A job queue whose settings have changed.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct UpdatedQueue {
+    /// Its name.
+    pub name: String,
+    /// True if workers get no new job.
+    pub paused: bool,
+    /// The effective settings.
+    pub settings: QueueSettings,
+}
+
 /// A requested setting that a job queue does not have.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct SettingDifference {

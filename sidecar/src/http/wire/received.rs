@@ -30,6 +30,7 @@ impl ReceivedMessage {
             receipt_handle,
             delivery,
             delivery_attempt,
+            last_attempt,
             invisible_until,
             checkpoint,
         } = self;
@@ -54,6 +55,9 @@ impl ReceivedMessage {
         fields.text("receiptHandle", Some(receipt_handle));
         fields.text("delivery", delivery.as_deref());
         fields.value("deliveryAttempt", delivery_attempt);
+        if let Some(last_attempt) = last_attempt {
+            fields.value("lastAttempt", last_attempt);
+        }
         fields.value("invisibleUntil", invisible_until);
         fields.text("checkpoint", checkpoint.as_deref());
         out.push(b'}');
@@ -173,6 +177,7 @@ mod tests {
             receipt_handle: text(17),
             delivery: Some(text(18)),
             delivery_attempt: 19,
+            last_attempt: Some(true),
             invisible_until: 20,
             checkpoint: Some(text(21)),
         });

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 use waybill_protocol::internal::POP_BATCH_SIZE_MAX;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig};
@@ -297,7 +298,12 @@ impl Messaging {
                 let slots = Slots::of(&known.attributes);
                 let rules = GroupRules {
                     fifo: known.consume_message_orderly,
-                    max_attempts: max_attempts(&known),
+                    // A job queue's broker ends the last attempt itself, also under a job's own limit.
+                    max_attempts: if is_queue_group(&known.attributes) {
+                        i32::MAX
+                    } else {
+                        max_attempts(&known)
+                    },
                 };
                 Ok((ReceiveTerms::new(lease, client, &known, slots, &config), rules))
             }

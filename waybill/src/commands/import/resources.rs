@@ -107,7 +107,9 @@ fn topic_spec(topic: &TopicConfig, broker: &Value) -> Value {
 
 fn group_spec(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
     let policy = &group.group_retry_policy;
-    let mut retry = json!({ "maxTimes": group.retry_max_times.min(RETRIES_MAX) });
+    let mut of_attributes = group_settings::to_spec(&group.attributes);
+    let mut retry = of_attributes.remove("retry").unwrap_or_else(|| json!({}));
+    retry["maxTimes"] = json!(group.retry_max_times.min(RETRIES_MAX));
     let delays = match policy.kind {
         GroupRetryPolicyType::Customized => {
             policy.customized_retry_policy.as_ref().map(|list| ("delaysMs", json!(list.next)))
@@ -131,7 +133,7 @@ fn group_spec(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
         "consumeTimeoutMinutes": group.consume_timeout_minute.clamp(1, TIMEOUT_MINUTES_MAX),
     });
     if let Some(spec) = spec.as_object_mut() {
-        spec.extend(group_settings::to_spec(&group.attributes));
+        spec.extend(of_attributes);
     }
     spec
 }

@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 use waybill_ops::clock;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
+use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::message::properties::SHARDING_KEY;
 use waybill_sidecar::http::NewJob;
 use waybill_sidecar::http::wire::{Lenient as _, Message};
@@ -155,6 +156,7 @@ fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
     let [tag, message_group, lite_topic] =
         [fields.tag.take(), fields.message_group.take(), fields.lite_topic.take()];
     let NewJob { mut message, has_unique_key } = NewJob::new(fields, clock::now_ms())?;
+    let has_own_settings = !OwnSettings::of_map(&message.user_properties).is_empty();
     message.keys.retain(|key| !keys.contains(key));
     keys.append(&mut message.keys);
     if let Some(deadline) = deadline {
@@ -174,7 +176,7 @@ fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
         priority: message.priority,
         lite_topic,
         due_ms: message.due_ms.filter(|_| has_due_time),
-        options: JobOptions { is_once: message.is_once, has_unique_key },
+        options: JobOptions { is_once: message.is_once, has_unique_key, has_own_settings },
         is_copy,
         warnings,
     })

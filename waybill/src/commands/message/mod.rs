@@ -5,6 +5,7 @@ pub(crate) mod client;
 mod dead_letters;
 mod describe;
 mod lines;
+mod own_settings;
 mod peek;
 mod printed;
 mod progress_bar;

@@ -10,13 +10,14 @@ use waybill_ops::clock;
 use waybill_protocol::deduplication::{REPEAT_STATUS, UNCHECKED_STATUS};
 use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
-use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
+use waybill_protocol::internal::job_queue::{STARTED, TENANT, UNIQUE_KEY, UNIQUE_UNTIL};
 use waybill_protocol::job::{JobName, TRACESTATE};
 use waybill_protocol::recall::RecallHandle;
 use waybill_sidecar::messaging::IGNORED_DEADLINE;
 
 use super::client::Endpoint;
 use super::lines::{BODY_BYTES_MAX, Content};
+use super::own_settings::OwnSettingArgs;
 use super::send_lines;
 use super::status::JobQuery;
 use crate::client::{Client, JobOptions, MessageIds, Session, resource};
@@ -43,8 +44,8 @@ pub(crate) struct SendArgs {
     lines: bool,
     /// Like --lines, with a JSON object per line, as for a send over HTTP: body or bodyBase64, and
     /// optionally tag, keys, properties, messageGroup, priority, liteTopic, delayMs, deliverAt,
-    /// expireAfterMs, expireAt, tenant, uniqueKey, messageId and once. `waybill message tail
-    /// --output json` writes such lines
+    /// expireAfterMs, expireAt, tenant, uniqueKey, messageId, once, and the job's own settings.
+    /// `waybill message tail --output json` writes such lines
     #[arg(long, group = "by_line", conflicts_with_all = ["body", "lines"])]
     pub(super) json_lines: bool,
     /// Send lines with different keys, message groups or lite topics at the same time. If a line is
@@ -104,9 +105,18 @@ pub(crate) struct SendArgs {
     /// Skip the send if the job queue has an unfinished job with this unique key
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(super) unique_key: Option<String>,
+    /// When the job frees its unique key. With started, a send during its run causes one more
+    #[arg(long, requires = "unique_key", value_name = "WHEN", value_parser = ["ended", STARTED])]
+    unique_until: Option<String>,
+    #[command(flatten)]
+    own: OwnSettingArgs,
 }
 
 impl SendArgs {
+    pub(super) fn has_own_settings(&self) -> bool {
+        self.own.properties().is_ok_and(|stated| !stated.is_empty())
+    }
+
     /// Builds the message of `--body`, with a new id.
     pub(crate) fn single(&self) -> v2::Message {
         let body = Bytes::from(self.body.clone().unwrap_or_default());
@@ -114,14 +124,22 @@ impl SendArgs {
     }
 }
 
-pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn send(mut args: SendArgs, format: Format) -> Result<(), Failure> {
+    args.properties.extend(args.own.properties()?);
+    if args.unique_until.as_deref() == Some(STARTED) {
+        args.properties.push((UNIQUE_UNTIL.to_owned(), STARTED.to_owned()));
+    }
     if args.lines || args.json_lines {
         return send_lines::run(&args, format).await;
     }
     if args.once && args.id.is_none() {
         return Err(Failure::usage("--once needs an id to recognise a repeat").hint("--id ID"));
     }
-    let options = JobOptions { is_once: args.once, has_unique_key: args.unique_key.is_some() };
+    let options = JobOptions {
+        is_once: args.once,
+        has_unique_key: args.unique_key.is_some(),
+        has_own_settings: args.has_own_settings(),
+    };
     let content = Content { body: body(&args)?, ..Content::default() };
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;

@@ -170,6 +170,7 @@ impl Sender<'_> {
                     let id = content.id.take().unwrap_or_else(|| self.ids.next());
                     let mut options = content.options;
                     options.has_unique_key |= self.args.unique_key.is_some();
+                    options.has_own_settings |= self.args.has_own_settings();
                     let message = message(self.args, content, id.clone());
                     next = round.add(Line { number, id, has_own_id, options, message });
                 }

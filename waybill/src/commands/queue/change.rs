@@ -1,11 +1,13 @@
 //! `waybill queue create`, `update`, `pause` and `resume`.
 
 use waybill_admin::{groups, queues};
-use waybill_protocol::internal::job_queue::{Definition, Difference, Parts, Settings};
+use waybill_protocol::internal::job_queue::{
+    BY_CODE, CodeRecord, Definition, Difference, Parts, Settings,
+};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::show::Queue;
-use super::{NameArgs, find_all, is_absent, missing, warn_of_peers};
+use super::{ChangeArgs, NameArgs, find_all, is_absent, missing, warn_of_peers};
 use crate::broker::Broker;
 use crate::commands::consent::{on_brokers, partly};
 use crate::failure::Failure;
@@ -13,8 +15,8 @@ use crate::output::{self, Format};
 
 #[derive(Clone, Copy)]
 pub(super) enum Change<'a> {
-    Create(&'a Settings),
-    Update(&'a Settings),
+    Create(&'a ChangeArgs),
+    Update(&'a ChangeArgs),
     Pause,
     Resume,
 }
@@ -25,7 +27,7 @@ impl Change<'_> {
         let found = find_all(&brokers, name).await?;
         let (is_new, none) = (is_absent(&found), Settings::default());
         let stated = match self {
-            Self::Create(settings) => settings,
+            Self::Create(args) => &args.settings.0,
             _ if is_new => return Err(missing(name)),
             _ => &none,
         };
@@ -54,16 +56,30 @@ impl Change<'_> {
 
     fn apply(self, group: &mut SubscriptionGroupConfig) -> Result<(), Failure> {
         match self {
-            Self::Create(settings) => {
-                Difference::explain(&group.group_name, &settings.differences(group))
-                    .map_or(Ok(()), |text| Err(Failure::failed(text)))
+            Self::Create(args) => {
+                let differences = args.settings.0.differences(group);
+                if let Some(text) = Difference::explain(&group.group_name, &differences) {
+                    return Err(Failure::failed(text));
+                }
+                group.attributes.remove(BY_CODE);
             }
-            Self::Update(settings) => settings.apply(group).map_err(Failure::failed),
-            Self::Pause | Self::Resume => {
-                group.consume_enable = matches!(self, Self::Resume);
-                Ok(())
+            Self::Update(args) => {
+                args.settings.0.apply(group).map_err(Failure::failed)?;
+                CodeRecord::fix(group, &args.settings.0);
             }
+            Self::Pause | Self::Resume => group.consume_enable = matches!(self, Self::Resume),
         }
+        match self.code_may_change() {
+            Some(true) => CodeRecord::begin(group, true),
+            Some(false) => drop(group.attributes.remove(BY_CODE)),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn code_may_change(self) -> Option<bool> {
+        let (Self::Create(args) | Self::Update(args)) = self else { return None };
+        Some(args.code_may_change.as_deref()? == "on")
     }
 
     /// Returns whether anything has changed at this broker.
@@ -78,11 +94,16 @@ impl Change<'_> {
             parts = broker.ask(queues::complete(model)).await?;
             parts.check(&broker.address).map_err(Failure::failed)?;
         }
-        let existing = parts.group.ok_or_else(|| missing(&model.group.group_name))?;
+        let mut existing = parts.group.ok_or_else(|| missing(&model.group.group_name))?;
         let mut wanted = existing.clone();
         self.apply(&mut wanted)?;
         if wanted != existing {
             broker.ask(groups::put(Some(&existing), &wanted)).await?;
+        }
+        // A script that states the same settings again is told that nothing has changed.
+        if matches!(self, Self::Create(_)) || self.code_may_change().is_none() {
+            existing.attributes.remove(BY_CODE);
+            wanted.attributes.remove(BY_CODE);
         }
         Ok(is_partial || wanted != existing)
     }

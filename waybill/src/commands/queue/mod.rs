@@ -64,6 +64,9 @@ pub(crate) struct ChangeArgs {
     queue: NameArgs,
     #[command(flatten)]
     settings: SettingArgs,
+    /// Whether code may change the settings, as it may those of a queue that it has made
+    #[arg(long, value_name = "on|off", value_parser = ["on", "off"], hide_possible_values = true)]
+    code_may_change: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -80,8 +83,8 @@ impl Command {
             Self::List(args) => return show::list(&args.address, format).await,
             Self::Describe(queue) => return describe::run(queue, format).await,
             Self::Delete(args) => return delete::run(args, format).await,
-            Self::Create(args) => (Change::Create(&args.settings.0), &args.queue),
-            Self::Update(args) => (Change::Update(&args.settings.0), &args.queue),
+            Self::Create(args) => (Change::Create(args), &args.queue),
+            Self::Update(args) => (Change::Update(args), &args.queue),
             Self::Pause(queue) => (Change::Pause, queue),
             Self::Resume(queue) => (Change::Resume, queue),
         };

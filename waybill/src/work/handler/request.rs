@@ -135,6 +135,7 @@ impl Template {
         set("waybill-group", &input.group);
         set("waybill-message-id", &system.message_id);
         set("waybill-attempt", &system.delivery_attempt().to_string());
+        set("waybill-last-attempt", if input.is_last_attempt { "true" } else { "" });
         set("waybill-delivery", &input.token);
         // These make the request a CloudEvent.
         set("ce-specversion", "1.0");
@@ -200,6 +201,7 @@ fn envelope(input: &Input) -> Bytes {
         "body": text,
         "bodyBase64": text.is_none().then(|| BASE64_STANDARD.encode(&input.body)),
         "deliveryAttempt": system.delivery_attempt(),
+        "lastAttempt": if input.is_last_attempt { Some(true) } else { None },
         "receiptHandle": input.token,
         "checkpoint": (!input.checkpoint.is_empty()).then_some(&input.checkpoint),
     });

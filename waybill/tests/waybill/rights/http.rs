@@ -14,7 +14,7 @@ const RECEIVE: &str = "POST /v1/topics/t/groups/g/receive";
 const READS: [&str; 2] = ["getStatuses", "openQueue"];
 /// The calls that write an audit line.
 const ACTIONS: &str = "cancel cancelByKey retryJobs runJobs redriveJobs cancelJobs openQueue \
-    putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule";
+    updateQueue putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule";
 
 /// Makes a call such as `GET /path`, with `name:secret`.
 pub(super) fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
@@ -49,7 +49,9 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
     match name {
         "openQueue" => (json!({}), "no-topic"),
         // The queue `t` would have the group `t`.
-        "describeQueue" | "listSchedules" | "getSchedule" => (json!({}), lacking_queue),
+        "describeQueue" | "updateQueue" | "listSchedules" | "getSchedule" => {
+            (json!({}), lacking_queue)
+        }
         "declareSchedules" => (json!({ "schedules": [] }), lacking_queue),
         "putSchedule" => (json!({ "cron": "0 0 1 1 *" }), senders),
         "deleteSchedule" | "pauseSchedule" | "resumeSchedule" | "runSchedule" => {
@@ -189,7 +191,7 @@ async fn messages_pass_between_http_and_remoting() {
 }
 
 #[tokio::test]
-async fn only_a_new_job_queue_needs_every_permission() {
+async fn only_a_new_job_queue_and_its_first_settings_need_every_permission() {
     let rig = Guarded::start().await;
     let open = |user: &str| call(&rig, &format!("{user}:s"), "PUT /v1/queues/t", &json!({}));
     let limited = ["no-pub", "no-sub", "no-group"];
@@ -202,4 +204,12 @@ async fn only_a_new_job_queue_needs_every_permission() {
         assert_eq!(open(user)["created"], false, "{user}");
     }
     assert_eq!(lines(&rig.waybill).iter().filter(|line| line.contains("\"ok\"")).count(), 1);
+    let state = |user: &str| {
+        let answer = call(&rig, &format!("{user}:s"), "PUT /v1/queues/t", &json!({ "retries": 0 }));
+        answer["settings"]["retries"].clone()
+    };
+    for user in limited.into_iter().chain(["watcher"]) {
+        assert_eq!(state(user), 5, "{user}");
+    }
+    assert_eq!(state("no-admin"), 0);
 }

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::expiry::Expiry;
+use waybill_protocol::internal::job_queue::{STARTED, UNIQUE_UNTIL};
+use waybill_protocol::job::CHECKPOINT;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_store::{Keyspace, Location, QueueKey};
 
 use crate::core::append::Appender;
-use crate::core::ledger::Lease;
+use crate::core::ledger::{Lease, LeaseState, ReleaseCause};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
+use crate::rows::note::JobNote;
 use crate::rows::stranded::STRANDED;
 use crate::rows::topic::TopicInfo;
 
@@ -26,6 +29,7 @@ enum KeyUse {
     /// Its job runs, or can still run.
     Open,
     Cancelled,
+    /// Its job has ended otherwise, or has begun and asked for the key only until then.
     Ended,
 }
 
@@ -118,6 +122,11 @@ impl Appender {
                     return Ok(if is_cancelled { KeyUse::Cancelled } else { KeyUse::Ended });
                 }
                 let row = ledger.get(queue, entry.offset).unwrap_or(&Lease::DEFERRED);
+                if frees_key_at_start(message)
+                    && (has_begun(message, row, &note) || ledger.may_be_pulled(queue, entry.offset))
+                {
+                    return Ok(KeyUse::Ended);
+                }
                 if row.is_leased(state.now())
                     || note.resumes(row)
                     || ledger.may_be_pulled(queue, entry.offset)
@@ -134,6 +143,22 @@ impl Appender {
         let is_overdue = deadline_ms.is_some_and(|ms| ms <= state.date());
         Ok(if is_overdue { KeyUse::Ended } else { KeyUse::Open })
     }
+}
+
+fn frees_key_at_start(message: &StoredMessage) -> bool {
+    properties::get(&message.properties, UNIQUE_UNTIL) == Some(STARTED)
+}
+
+/// Returns whether a worker may have had the job, here or before a transfer or a redrive.
+///
+/// Such a job stays begun while it waits for a retry, since that may go on from a checkpoint.
+fn has_begun(message: &StoredMessage, row: &Lease, note: &JobNote) -> bool {
+    let is_unreceived = matches!(
+        row.state,
+        LeaseState::Transferring | LeaseState::Released(ReleaseCause::Undelivered)
+    );
+    let is_new = row.is_deferred() || (is_unreceived && row.pop_time_ms == row.first_pop_ms);
+    !is_new || note.is_transferred || properties::get(&message.properties, CHECKPOINT).is_some()
 }
 
 fn only_group(message: &StoredMessage) -> Option<&str> {

@@ -233,11 +233,18 @@ impl Lease {
         if self.lethal { 0 } else { self.deaths }
     }
 
+    /// Returns the job's limit on attempts, in a group whose own limit is `of_group`.
+    #[must_use]
+    #[inline]
+    pub fn max_attempts(&self, of_group: u32) -> u32 {
+        if self.own_attempts > 0 { self.own_attempts } else { of_group.max(1) }
+    }
+
     /// Returns whether this is the last delivery, because of too many attempts or holder deaths.
     #[must_use]
     #[inline]
     pub fn is_exhausted(&self, max_attempts: u32) -> bool {
-        let max_attempts = max_attempts.max(1);
+        let max_attempts = self.max_attempts(max_attempts);
         // Every written row is asked, and the first comparison spares most a look at their state.
         (self.attempts >= max_attempts && self.counted() >= max_attempts)
             || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
@@ -245,6 +252,7 @@ impl Lease {
 
     /// Returns the deaths of an exhausted message, or 0 if they are not the reason for its end.
     pub(in crate::core) fn fatal_deaths(&self, max_attempts: u32) -> u32 {
-        if self.lethal || self.counted() < max_attempts.max(1) { self.deaths } else { 0 }
+        let has_attempts = self.counted() < self.max_attempts(max_attempts);
+        if self.lethal || has_attempts { self.deaths } else { 0 }
     }
 }

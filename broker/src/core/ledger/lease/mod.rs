@@ -5,12 +5,35 @@ mod machine;
 
 use std::ops::Deref;
 
+use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::ChangedBy;
 
 pub use self::event::{DeliveryRef, Ending, LeaseChange, LeaseEvent};
 pub use self::machine::Transition;
-use crate::rows::lease::LeaseRecord;
+use crate::rows::lease::{LeaseRecord, MAX_COUNT, MAX_MS};
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
+
+/// What a copy keeps of a released row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(in crate::core) struct Rest {
+    left_ms: i64,
+    attempts: u32,
+    own_attempts: u32,
+    /// Whether the last of the attempts does not count.
+    is_snoozed: bool,
+}
+
+impl Rest {
+    pub(in crate::core) fn of(lease: &Lease, now_ms: i64) -> Self {
+        Self {
+            left_ms: lease.deadline_ms() - now_ms,
+            attempts: lease.attempts,
+            own_attempts: lease.own_attempts,
+            is_snoozed: lease.state.spares_attempt(),
+        }
+    }
+}
 
 /// The terms of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +76,27 @@ impl Lease {
     /// Assigns the row to a message group.
     pub(super) fn with_order_group(self, order_group: Option<u32>) -> Self {
         Self(LeaseRecord { order_group, ..self.0 })
+    }
+
+    /// Gives the job its own limit on attempts.
+    pub(super) fn with_own_attempts(self, own_attempts: u32) -> Self {
+        Self(LeaseRecord { own_attempts, ..self.0 })
+    }
+
+    /// Returns the row of a job that another broker has released, and whose delay goes on here.
+    pub(in crate::core) fn resting(rest: &Rest, now_ms: i64) -> Self {
+        let cause = if rest.is_snoozed { ReleaseCause::Snoozed } else { ReleaseCause::Failed };
+        Self(LeaseRecord {
+            state: LeaseState::Released(cause),
+            pop_time_ms: now_ms,
+            invisible_ms: rest.left_ms.clamp(0, MAX_MS),
+            first_pop_ms: now_ms,
+            attempts: rest.attempts.clamp(1, MAX_COUNT),
+            changes: 1,
+            changed_by: ChangedBy::Client,
+            own_attempts: rest.own_attempts,
+            ..LeaseRecord::DEFERRED
+        })
     }
 
     /// Gives a new delivery the pop time of its batch. The deadline stays.

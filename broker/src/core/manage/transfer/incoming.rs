@@ -4,6 +4,7 @@ use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, Expiry};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
+use super::resting::RestingCopies;
 use super::{Destination, Shipment};
 use crate::core::append::deduplication::copies::keep_window;
 use crate::core::append::lite::Quota;
@@ -30,7 +31,9 @@ fn keep_deadline(message: &mut StoredMessage, expiry: Expiry) {
 
 impl Manager {
     /// Durably stores a shipment. An empty body only checks that this broker would accept one.
-    pub(crate) async fn store_transferred(&self, body: Bytes) -> Result<(), BrokerError> {
+    ///
+    /// Returns `false` if it has rests, and must be offered again later.
+    pub(crate) async fn store_transferred(&self, body: Bytes) -> Result<bool, BrokerError> {
         self.state.may_send()?;
         self.state.store.admit(Admit::Append)?;
         if self.retention.is_near_retention_limit()? {
@@ -39,11 +42,11 @@ impl Manager {
             return Err(BrokerError::NoPermission(reason.into()));
         }
         if body.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         let Shipment { destination, messages } = Shipment::decode(body)
             .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
-        let Destination { topic, queue, group, mut notes, are_records } = destination;
+        let Destination { topic, queue, group, mut notes, are_records, rests } = destination;
         let name = topic.topic_name.clone();
         let topic = match self.state.catalog.topic(&name) {
             Some(topic) => topic,
@@ -70,6 +73,20 @@ impl Manager {
             .check_size(sizes.chain(notes.values().map(|note| note.encode().len())).sum())?;
         if let Some(group) = &group {
             self.start_reading(group, &topic, key)?;
+            if !rests.is_empty() {
+                if rests.len() != copies.len() {
+                    return Err(BrokerError::InvalidParameter("the body is malformed".into()));
+                }
+                let shipped = RestingCopies {
+                    topic: &topic,
+                    group,
+                    key,
+                    copies: &copies,
+                    rests: &rests,
+                    notes: &notes,
+                };
+                return self.store_resting(&shipped).await;
+            }
         }
         let queues = self.state.topic_queues(topic.id);
         let counter = queues.next_offset(key.queue, &self.state.store);
@@ -116,7 +133,7 @@ impl Manager {
         queues.arrived(key.queue);
         // `delete_empty_topic` sees a delayed message only once it is committed.
         let _no_deletion = counter.lock();
-        self.append.check_not_deleted(&topic, &name)
+        self.append.check_not_deleted(&topic, &name).map(|()| true)
     }
 
     fn local_copy(

@@ -3,6 +3,7 @@
 //! - `outgoing`: finds the messages, sends them and ends them here
 //! - `incoming`: stores them at the other broker
 //! - `joins`: sends the joins of a job ahead of it
+//! - `resting`: both sides for a job queue's jobs with a long snooze or retry delay
 //! - `lite`: chooses the messages of a lite group
 //! - `readers`: the groups that get copies
 //!
@@ -16,12 +17,14 @@
 //! - Leased messages and open transactions stay until they end.
 //! - A job that has snoozed with a progress waits for others. It moves in its last minute.
 //! - A job that waits for its children moves at once. It runs once more there, and snoozes again.
+//! - In a job queue, a job with a longer delay moves at once, and keeps that delay and its attempts.
 
 mod incoming;
 mod joins;
 mod lite;
 mod outgoing;
 mod readers;
+mod resting;
 
 use std::collections::BTreeMap;
 
@@ -30,12 +33,17 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub(crate) use self::joins::JoinShipment;
+use crate::core::ledger::Rest;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;
 
 /// The client id in the leases of a transfer.
 pub(crate) const TRANSFER_HOLDER: &str = "waybill-transfer";
+
+/// The field of a response to STORE_TRANSFERRED that says that the broker has taken a shipment with
+/// rests, or after an empty request that it knows them. An older one would end those delays.
+pub(crate) const TAKES_RESTS: &str = "takesRests";
 
 /// The destination of a shipment. A missing topic or group is created with these settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,12 +58,15 @@ struct Destination {
     /// Whether the messages are results that only a status will read.
     #[serde(default)]
     are_records: bool,
+    /// If the messages are jobs whose delay goes on, one for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rests: Vec<Rest>,
 }
 
 impl Destination {
     fn new(topic: &TopicInfo, queue: u32, group: Option<&GroupInfo>) -> Self {
         let (topic, group) = (topic.config.clone(), group.map(|group| group.config.clone()));
-        Self { topic, queue, group, notes: BTreeMap::new(), are_records: false }
+        Self { topic, queue, group, notes: BTreeMap::new(), are_records: false, rests: Vec::new() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds a draining broker's messages, sends them to other brokers and ends them here.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +10,14 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use tracing::{error, info};
 use waybill_net::remoting::Transport;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, is_system_topic};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, response};
 
-use super::{Destination, JoinShipment, Shipment, TRANSFER_HOLDER};
+use super::{Destination, JoinShipment, Shipment, TAKES_RESTS, TRANSFER_HOLDER};
 use crate::core::append::delay::deliver::readable;
 use crate::core::ends::Job;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
@@ -53,6 +54,8 @@ struct Transfer<'a> {
     targets: &'a [String],
     /// The error of each target that gets no further shipment in this request.
     failures: BTreeMap<&'a str, String>,
+    /// The targets that let a job's delay go on.
+    taking_rests: BTreeSet<&'a str>,
     until: Instant,
     moved: usize,
 }
@@ -77,12 +80,20 @@ impl Manager {
         // Leases for a target that rejects them would only keep the messages from consumers.
         let probes = targets.iter().map(async |target| {
             let probe = call(transport, target, Bytes::new(), limits::CLUSTER_CALL_TIMEOUT);
-            Some((target.as_str(), probe.await.err()?))
+            (target.as_str(), probe.await)
         });
-        let failures = join_all(probes).await.into_iter().flatten().collect();
+        let mut failures = BTreeMap::new();
+        let mut taking_rests = BTreeSet::new();
+        for (target, answer) in join_all(probes).await {
+            match answer {
+                Ok(true) => drop(taking_rests.insert(target)),
+                Ok(false) => {}
+                Err(reason) => drop(failures.insert(target, reason)),
+            }
+        }
         let until = Instant::now() + limits::TRANSFER_TIME;
         let mut transfer =
-            Transfer { manager: self, transport, targets, failures, until, moved: 0 };
+            Transfer { manager: self, transport, targets, failures, taking_rests, until, moved: 0 };
         for topic in self.state.catalog.topics() {
             transfer.move_topic(&topic).await?;
         }
@@ -151,12 +162,12 @@ impl Manager {
         Ok(())
     }
 
-    fn shipment_bytes_max(&self) -> usize {
+    pub(super) fn shipment_bytes_max(&self) -> usize {
         // Half, because the copies grow by the name of their group.
         (self.state.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
     }
 
-    fn shipment_messages_max(&self) -> usize {
+    pub(super) fn shipment_messages_max(&self) -> usize {
         limits::TRANSFER_MESSAGES_MAX.min(self.state.rows_at_once())
     }
 }
@@ -173,15 +184,21 @@ impl<'a> Transfer<'a> {
     /// Returns whether the target has committed the shipment.
     async fn ship(&mut self, target: &'a str, shipment: Shipment) -> bool {
         let result = match shipment.encode() {
-            _ if shipment.messages.is_empty() => Ok(()),
+            _ if shipment.messages.is_empty() => Ok(true),
             Some(body) => call(self.transport, target, body, SHIPMENT_TIMEOUT).await,
             None => Err("the messages cannot be encoded".to_owned()),
         };
-        match &result {
-            Ok(()) => self.moved += shipment.messages.len(),
-            Err(reason) => drop(self.failures.insert(target, reason.clone())),
+        match result {
+            Ok(takes_rests) if takes_rests || shipment.destination.rests.is_empty() => {
+                self.moved += shipment.messages.len();
+                true
+            }
+            Ok(_) => false,
+            Err(reason) => {
+                self.failures.insert(target, reason);
+                false
+            }
         }
-        result.is_ok()
     }
 
     /// Sends the joins of messages ahead of them. Returns whether the target has committed all.
@@ -209,7 +226,7 @@ impl<'a> Transfer<'a> {
         let topic = manager.state.topic(&of.group_name)?;
         let destination = Destination::new(&topic, 0, Some(&*manager.state.group(&of.group_name)?));
         let body = Shipment { destination, messages: Vec::new() }.encode().unwrap_or_default();
-        let mut result = call(self.transport, target, body, SHIPMENT_TIMEOUT).await;
+        let mut result = call(self.transport, target, body, SHIPMENT_TIMEOUT).await.map(drop);
         let transport = self.transport;
         let mut shipments = Vec::with_capacity(joins.len());
         for (shipment, offsets) in joins {
@@ -237,8 +254,16 @@ impl<'a> Transfer<'a> {
                 && self.move_front(topic, queue, None).await?
             {}
             for group_topic in queues.group_topics() {
-                while self.move_unfinished(topic, queue, &group_topic).await? {
-                    tokio::task::yield_now().await;
+                // Resting jobs go before the backlog, which could keep the target from taking them.
+                // In an ordered queue, some must wait until the scan has leased their successors.
+                self.move_resting(topic, queue, &group_topic).await?;
+                loop {
+                    while self.move_unfinished(topic, queue, &group_topic).await? {
+                        tokio::task::yield_now().await;
+                    }
+                    if !self.move_resting(topic, queue, &group_topic).await? {
+                        break;
+                    }
                 }
             }
             if self.manager.state.is_result_topic(topic) {
@@ -328,6 +353,37 @@ impl<'a> Transfer<'a> {
             && self.ship(target, Shipment { destination, messages }).await;
         manager.end_transfer_leases(group_topic, &leases, has_arrived).await?;
         Ok(has_arrived)
+    }
+
+    /// Moves a job queue's jobs that have a long delay. Returns whether any has moved.
+    async fn move_resting(
+        &mut self,
+        topic: &TopicInfo,
+        queue: u32,
+        of: &GroupTopic,
+    ) -> Result<bool, BrokerError> {
+        let manager = self.manager;
+        let group = manager.state.catalog.group(&of.group_name);
+        let group =
+            group.filter(|group| group.id == of.group && is_queue_group(&group.config.attributes));
+        let Some(group) = group else { return Ok(false) };
+        let mut has_moved = false;
+        while let Some(target) = self.target(topic, queue)
+            && self.taking_rests.contains(target)
+        {
+            manager.state.store.admit(Admit::State)?;
+            let (shipment, rows) = manager.resting_shipment((topic, &group), of, queue).await?;
+            let jobs = rows.iter().map(|(offset, _)| Some((queue, *offset))).collect();
+            if rows.is_empty()
+                || !self.ship_joins(target, of, jobs, &shipment.messages).await?
+                || !self.ship(target, shipment).await
+            {
+                break;
+            }
+            manager.end_resting(of, queue, rows).await?;
+            has_moved = true;
+        }
+        Ok(has_moved)
     }
 
     /// Like [`Self::move_unfinished`], for a lite group.
@@ -476,13 +532,13 @@ fn for_no_group(mut payload: Bytes) -> Option<Bytes> {
     message.encode(&mut copy).ok().map(|_| copy.freeze())
 }
 
-/// Sends STORE_TRANSFERRED, and returns the reason if it fails.
+/// Sends STORE_TRANSFERRED, and returns the answer's [`TAKES_RESTS`], or the reason if it fails.
 async fn call(
     transport: &dyn Transport,
     target: &str,
     body: Bytes,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let request = Command::request(own::STORE_TRANSFERRED).with_body(body);
     request_from(transport, target, request, timeout).await
 }
@@ -492,9 +548,11 @@ async fn request_from(
     target: &str,
     request: Command,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     match transport.call(target, request, timeout).await {
-        Ok(answer) if answer.code == response::SUCCESS => Ok(()),
+        Ok(answer) if answer.code == response::SUCCESS => {
+            Ok(answer.ext.get(TAKES_RESTS) == Some("true"))
+        }
         Ok(answer) => Err(answer.remark.unwrap_or_else(|| format!("code {}", answer.code))),
         Err(error) => Err(error.to_string()),
     }

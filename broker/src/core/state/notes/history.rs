@@ -12,6 +12,7 @@ use crate::rows::note::{JobNote, NotedAttempt};
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_ERROR_BYTES: usize = 512;
 const TIMED_OUT: &str = "the job timeout ended it; see --job-timeout";
+const OWN_TIMEOUT: &str = "the job timeout that its sender chose ended it; see --job-timeout";
 const STALLED: &str = "it stalled, with no progress or checkpoint in time; see --stall-timeout";
 
 /// A timeout that ends an attempt while its worker lives.
@@ -19,6 +20,8 @@ const STALLED: &str = "it stalled, with no progress or checkpoint in time; see -
 pub(in crate::core) enum TimeLimit {
     Job,
     Stall,
+    /// The one that the job has instead of its queue's.
+    Own,
 }
 
 impl JobNote {
@@ -37,7 +40,11 @@ impl JobNote {
         if let Some(noted) = self.attempt(pop_time_ms) {
             // The worker knows only that its lease is gone.
             if noted.is_timed_out {
-                let cause = if noted.is_stalled { STALLED } else { TIMED_OUT };
+                let cause = match noted {
+                    NotedAttempt { is_own_timeout: true, .. } => OWN_TIMEOUT,
+                    NotedAttempt { is_stalled: true, .. } => STALLED,
+                    _ => TIMED_OUT,
+                };
                 error = format!("{error}\n{cause}").trim_start().to_owned();
             }
             noted.facts.error = Some(shorten_error(&error, ATTEMPT_ERROR_BYTES));
@@ -48,7 +55,8 @@ impl JobNote {
     pub(in crate::core) fn set_timed_out(&mut self, pop_time_ms: i64, limit: TimeLimit) {
         if let Some(noted) = self.attempt(pop_time_ms) {
             noted.is_timed_out = true;
-            noted.is_stalled |= limit == TimeLimit::Stall;
+            noted.is_stalled |= limit != TimeLimit::Job;
+            noted.is_own_timeout |= limit == TimeLimit::Own;
             self.set_error(pop_time_ms, "");
         }
     }

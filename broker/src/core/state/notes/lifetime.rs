@@ -80,12 +80,19 @@ impl State {
             && let Some(mut ledger) = of.open_ledger()
         {
             matters |= ledger.get(queue.queue, offset).is_some();
+            ledger.set_own_attempts(queue.queue, offset, note.own.max_attempts());
             note.restore_late_acks((queue.queue, offset), &mut ledger);
         }
         if matters {
             self.notes.open(group, queue.topic).restore((queue.queue, offset), note);
         }
         matters
+    }
+
+    /// Returns the limit on attempts in a job's note, or 0 if it has none.
+    pub(in crate::core) fn own_attempts(&self, job: JobKey) -> u32 {
+        let Some(notes) = self.notes.find(job.group, job.queue.topic) else { return 0 };
+        notes.get(&self.store, (job.queue.queue, job.offset)).own.max_attempts().unwrap_or(0)
     }
 
     /// Returns whether a group still has to finish a stored message.

@@ -1,9 +1,16 @@
 //! A job queue: a topic and a group of one name, with the settings that jobs need. Pure.
 
+mod by_code;
+mod own_settings;
 mod settings;
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
+pub use self::own_settings::OwnSettings;
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
 use crate::deduplication::{self, DedupBy};
 use crate::group_settings::{
@@ -24,7 +31,11 @@ pub const TENANT: &str = "tenant";
 pub const JOB_QUEUES: &str = "jobQueues";
 /// The property with a job's unique key.
 pub const UNIQUE_KEY: &str = "uniqueKey";
-/// The longest delay of a job, unless the server allows more for all topics.
+/// The property that says when a job frees its unique key: at its end, or else [`STARTED`].
+pub const UNIQUE_UNTIL: &str = "WAYBILL_UNIQUE_UNTIL";
+/// The value of [`UNIQUE_UNTIL`] with which the key is free once the job has begun.
+pub const STARTED: &str = "started";
+/// The longest snooze, retry delay or delay of a job. A server may allow longer delays.
 pub const DELAY_MAX_MS: i64 = 366 * DAY_MS;
 /// The field of SEND_ONCE that says that the sidecar knows of other brokers.
 pub const HAS_OTHER_BROKERS: &str = "hasOtherBrokers";
@@ -153,6 +164,15 @@ pub enum QueueRequest {
     Find(String),
     /// Creates the parts that the broker lacks, unless it has a plain topic or group of the name.
     Complete(Box<Definition>),
+    /// Gives the queue the settings that code states, as far as [`stated_by_code`] does.
+    State {
+        /// The job queue.
+        name: String,
+        /// The values by name. Null stands for the default.
+        settings: BTreeMap<String, Value>,
+        /// The reason.
+        intent: Intent,
+    },
 }
 
 impl QueueRequest {
@@ -176,6 +196,8 @@ pub struct Parts {
     pub may_create: bool,
     /// Whether other brokers are configured.
     pub has_peers: bool,
+    /// Whether the broker knows [`QueueRequest::State`].
+    pub takes_settings: bool,
 }
 
 impl JsonBody for QueueRequest {}
@@ -190,6 +212,7 @@ impl Parts {
             group: all.iter().find_map(|it| it.group.clone()),
             may_create: all.iter().all(|it| it.may_create),
             has_peers: all.iter().all(|it| it.has_peers),
+            takes_settings: all.iter().all(|parts| parts.takes_settings),
         }
     }
 

@@ -2,13 +2,13 @@
 //!
 //! The fields over HTTP, their schema and the options of `waybill queue` follow from [`FIELDS`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{DAY_MS, keep_failed_ms};
+use super::{DAY_MS, DELAY_MAX_MS, keep_failed_ms};
 use crate::group_settings::{self as rows, Setting};
 use crate::internal::shell::quote;
 use crate::internal::unfinished::{MAX_BYTES, MAX_JOBS};
@@ -96,6 +96,14 @@ pub const FIELDS: &[Field] = &[
         target: Target::MaxRetryDelay,
     },
     Field {
+        name: "retryJitterPercent",
+        option: "retry-jitter-percent",
+        label: "retry jitter in percent",
+        meaning: "Shorten each retry's delay by a random part of up to this percentage",
+        kind: Kind::Number,
+        target: Target::Attribute(&rows::RETRY_JITTER),
+    },
+    Field {
         name: "jobTimeoutMs",
         option: "job-timeout",
         label: "job timeout",
@@ -169,12 +177,18 @@ impl Field {
         Self { name, option, label, meaning, kind, target: Target::Attribute(row) }
     }
 
+    /// Returns the setting with this name in JSON.
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        FIELDS.iter().find(|field| field.name == name)
+    }
+
     /// Returns the valid numbers.
     #[must_use]
     pub fn range(&self) -> RangeInclusive<i64> {
         match self.target {
             Target::Ordered | Target::Retries => 0..=1_000_000,
-            Target::RetryDelay | Target::MaxRetryDelay => 0..=7 * DAY_MS,
+            Target::RetryDelay | Target::MaxRetryDelay => 0..=DELAY_MAX_MS,
             Target::Attribute(row) => row.least()..=row.most(),
         }
     }
@@ -240,7 +254,7 @@ fn rate(text: &str) -> Option<Value> {
 }
 
 /// Of a list of delays, which `waybill group update` can set, this keeps the first and the last.
-fn backoff(group: &SubscriptionGroupConfig) -> ExponentialRetryPolicy {
+pub(super) fn backoff(group: &SubscriptionGroupConfig) -> ExponentialRetryPolicy {
     match RetrySchedule::of(group) {
         RetrySchedule::Formula(formula) => formula,
         list => {
@@ -285,6 +299,35 @@ impl Settings {
         let value = checked.map_err(|expected| format!("{} is invalid, {expected}", field.name))?;
         self.0.insert(field.name, value);
         Ok(())
+    }
+
+    /// Reads values by name, as [`Self::to_map`] returns them.
+    ///
+    /// # Errors
+    /// A name is unknown, or a value is invalid.
+    pub fn parse(values: &BTreeMap<String, Value>) -> Result<Self, String> {
+        let mut settings = Self::default();
+        for (name, value) in values {
+            let field = Field::find(name).ok_or_else(|| format!("{name} is no setting"))?;
+            settings.set(field, value)?;
+        }
+        Ok(settings)
+    }
+
+    /// Returns the values by name.
+    #[must_use]
+    pub fn to_map(&self) -> BTreeMap<String, Value> {
+        self.0.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
+    }
+
+    /// Returns whether no setting is stated.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn remove(&mut self, names: &BTreeSet<String>) {
+        self.0.retain(|name, _| !names.contains(*name));
     }
 
     /// Returns the stated settings in the order of [`FIELDS`].

@@ -1,0 +1,103 @@
+//! A snooze or a retry's delay of up to a year, also while its job changes brokers.
+
+use serde_json::json;
+use waybill_protocol::job::{CHECKPOINT, JobOutcome, JobState, Progress, Report};
+use waybill_protocol::message::properties::SHARDING_KEY;
+
+use super::job_queue::{create, delay_ms, end_next, job_queue, next, record};
+use super::*;
+use crate::transfer::Pair;
+
+const YEAR: i64 = 366 * 24 * HOUR;
+const SNOOZE: JobOutcome = JobOutcome::Snooze { delay_ms: Some(YEAR) };
+const RETRY: JobOutcome = JobOutcome::Retry { delay_ms: Some(YEAR) };
+
+async fn pair(settings: serde_json::Value) -> Pair {
+    let pair = Pair::with_source(job_queue(settings.clone()).await).await;
+    create(&pair.target, settings).await;
+    pair
+}
+
+/// An order key has one message queue, which the sender chooses.
+async fn send_in_order(rig: &Rig, id: &str, key: &str) {
+    let mut send = Rig::send_command("t", id, None, id);
+    send.ext.set("e", "0");
+    send.ext.set("i", properties::encode([("UNIQ_KEY", id), (SHARDING_KEY, key)]).unwrap());
+    rig.ok(send).await;
+}
+
+#[tokio::test]
+async fn a_job_moves_at_once_and_keeps_its_delay_its_attempts_and_its_note() {
+    let pair = pair(json!({})).await;
+    let progress = Progress { fraction: Some(0.5), text: String::new() };
+    send(&pair.source, "snoozed", &[]).await;
+    send(&pair.source, "failed", &[("WAYBILL_RETRIES", "1")]).await;
+    let checkpoint = Some("half".to_owned());
+    end_next(&pair.source, Report { checkpoint, progress: Some(progress), ..SNOOZE.into() }).await;
+    end_next(&pair.source, Report { error: Some("broken".into()), ..RETRY.into() }).await;
+    send(&pair.source, "waiting", &[]).await;
+    // The target has a backlog of the same tenant, both sorted and unread.
+    for id in ["own-1", "own-2", "own-3"] {
+        send(&pair.target, id, &[]).await;
+    }
+    end_next(&pair.target, JobOutcome::Succeed).await;
+    send(&pair.target, "own-4", &[]).await;
+    pair.source.clock.advance(HOUR);
+    assert_eq!(pair.transfer().await, 3);
+    assert!(pair.is_drained());
+
+    let mut target = pair.target;
+    for _restart in 0..2 {
+        let snoozed = record(&target, "snoozed").await;
+        assert!(snoozed.snoozed && snoozed.status.progress.is_some(), "{snoozed:?}");
+        let failed = record(&target, "failed").await.status;
+        assert_eq!((failed.state, failed.error.as_deref()), (JobState::Retrying, Some("broken")));
+        assert_eq!(delay_ms(&target, "failed").await, YEAR - HOUR);
+        target = target.reopen();
+    }
+    let mut waiting = target.drain_in_order("t", "t").await;
+    waiting.sort();
+    assert_eq!(waiting, ["own-2", "own-3", "own-4", "waiting"]);
+    target.clock.advance(YEAR - HOUR - 1);
+    assert!(next(&target).await.is_none());
+    target.clock.advance(1);
+    let snoozed = next(&target).await.unwrap();
+    assert_eq!((snoozed.id().as_str(), snoozed.attempt()), ("snoozed", 1));
+    assert_eq!(properties::get(&snoozed.message.properties, CHECKPOINT), Some("half"));
+    assert_eq!(end_next(&target, RETRY).await, ("failed".to_owned(), 2));
+    assert!(next(&target).await.is_none());
+    assert_eq!(record(&target, "failed").await.status.state, JobState::Failed);
+}
+
+#[tokio::test]
+async fn the_later_jobs_of_an_order_key_wait_for_one_that_has_moved() {
+    let pair = pair(json!({ "ordered": true })).await;
+    for (id, key) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("a3", "a"), ("c1", "c")] {
+        send_in_order(&pair.source, id, key).await;
+    }
+    assert_eq!(end_next(&pair.source, SNOOZE).await.0, "a1");
+    assert_eq!(end_next(&pair.source, SNOOZE).await.0, "b1");
+    send_in_order(&pair.target, "d1", "d").await;
+    assert_eq!(pair.transfer().await, 5);
+    assert!(pair.is_drained());
+    let mut free = pair.target.drain_in_order("t", "t").await;
+    free.sort();
+    assert_eq!(free, ["c1", "d1"]);
+    pair.target.clock.advance(YEAR);
+    let mut order = pair.target.drain_in_order("t", "t").await;
+    assert_eq!(order.len(), 4);
+    order.retain(|id| id != "b1");
+    assert_eq!(order, ["a1", "a2", "a3"]);
+}
+
+#[tokio::test]
+async fn an_interrupted_transfer_ends_no_delay() {
+    let pair = pair(json!({})).await;
+    send(&pair.source, "a", &[]).await;
+    end_next(&pair.source, SNOOZE).await;
+    let pair = pair.crash_during_a_shipment().await;
+    for rig in [&pair.source, &pair.target] {
+        rig.clock.advance(YEAR - HOUR);
+        assert!(next(rig).await.is_none());
+    }
+}
