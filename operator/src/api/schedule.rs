@@ -20,20 +20,26 @@ pub struct Schedule {
     /// An IANA name, such as Europe/Berlin. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timezone: Option<String>,
-    /// With Skip, no job is sent while the last one is unfinished.
-    #[serde(default)]
+    /// With Skip, no job is sent while the last one is unfinished. Defaults to Allow.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub overlap: Overlap,
     /// The times that run after an outage or a time without workers: the latest, up to 100, or
-    /// none that is five minutes late.
-    #[serde(default)]
+    /// none that is five minutes late. Defaults to Latest.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub missed: Missed,
     /// Whether the planned times pass without a job. Without a value, commands and the console
     /// decide.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
     /// The job that is sent.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub job: ScheduledJob,
+}
+
+/// Keeps a default out of the schema. The API server would write it into each item of the list, which
+/// then differs from its manifest for ever.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// What happens at a planned time while the last job is unfinished.

@@ -136,7 +136,7 @@ impl Family {
             75..80 => self.redrive(&rig).await,
             80..84 => purge(&rig, &results::topic(CHILDREN)).await,
             84..88 => rig.broker.review_joins().await.unwrap(),
-            88..90 => rig.clock.advance(24 * HOUR),
+            88..90 => _ = rig.clock.advance(24 * HOUR),
             _ => return self.replace_broker(rig, draw).await,
         }
         rig
