@@ -216,7 +216,6 @@ spec:
                         pattern: "^\\s*(\\S+\\s+){4}\\S+\\s*$"
                         type: string
                       job:
-                        default: {}
                         description: The job that is sent.
                         properties:
                           body:
@@ -256,8 +255,7 @@ spec:
                             type: string
                         type: object
                       missed:
-                        default: Latest
-                        description: "The times that run after an outage or a time without workers: the latest, up to 100, or\nnone that is five minutes late."
+                        description: "The times that run after an outage or a time without workers: the latest, up to 100, or\nnone that is five minutes late. Defaults to Latest."
                         enum:
                           - Latest
                           - All
@@ -269,8 +267,7 @@ spec:
                         pattern: "^[A-Za-z0-9_.:@-]+$"
                         type: string
                       overlap:
-                        default: Allow
-                        description: "With Skip, no job is sent while the last one is unfinished."
+                        description: "With Skip, no job is sent while the last one is unfinished. Defaults to Allow."
                         enum:
                           - Allow
                           - Skip
