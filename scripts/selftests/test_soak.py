@@ -27,7 +27,8 @@ def listed(*options: str) -> list[str]:
 
 class Soak(unittest.TestCase):
     def test_every_long_check_on_kubernetes_has_a_stage(self) -> None:
-        words = " ".join(word for stage in TEST["soak_stages"]() for word in stage.command).split()
+        commands = " ".join(word for stage in TEST["soak_stages"]() for word in stage.command)
+        words = commands.replace("'", "").split()
         named = [f"--only={words[at + 1]}" for at, word in enumerate(words) if word == "--only"]
         long = {line.split()[0] for line in listed() if "[soak]" in line}
         self.assertEqual(long - {line.split()[0] for line in listed(*named)}, set())
