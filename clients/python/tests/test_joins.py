@@ -1,6 +1,7 @@
 """Fan-out and join."""
 
 import asyncio
+import contextlib
 import json
 import os
 import runpy
@@ -203,9 +204,7 @@ def test_a_join_that_cannot_work_fails_its_parent(site, fault, cause):
 
 def test_children_can_have_another_endpoint(stack, tmp_path):
     site = Cluster(stack, tmp_path)
-    # The library cannot know that it is the same server.
-    endpoint = site.endpoint.replace("127.0.0.1", "localhost")
-    child = echo_on(away := waybill.Queue("away", client=waybill.Client(endpoint)))
+    child = echo_on(away := distant_queue(site, "away"))
     queue = site.queue()
     run = queue.job(name="a")(
         lambda job: job.gather("a", [child.call(1), child.call(2)])[1].result()
@@ -215,6 +214,79 @@ def test_children_can_have_another_endpoint(stack, tmp_path):
     assert "waitsFor" not in site.job(run.id)
     site.work(away)
     assert run.result(LIMIT_S) == 2
+
+
+def distant_queue(site, name):
+    """The library cannot know that this is the same server."""
+    endpoint = site.endpoint.replace("127.0.0.1", "localhost")
+    return waybill.Queue(name, client=waybill.Client(endpoint))
+
+
+@pytest.mark.parametrize("was_watching", [True, False])
+def test_a_distant_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watching):
+    site, begun = Cluster(stack, tmp_path), []
+    parents, children = site.queue(), distant_queue(site, "children")
+    last = echo_on(later := site.queue("later"))
+
+    @children.job
+    def child(job, letter):
+        begun.append(letter)
+        return letter * 300_000
+
+    @parents.job
+    def parent(job):
+        parts = job.gather("a", map(child.call, "xy"))
+        job.gather("b", [last.call(1)])
+        return [part.result()[-1] for part in parts]
+
+    run = parent.send()
+    for queue in (parents, children, parents):
+        queue.drain()
+    waiting = site.job(run.id)
+    assert waiting["waitsFor"] and waiting["nextAt"], "it must run again to save the ends"
+    if was_watching:
+        checkpoint = json.loads(waiting["checkpoint"])
+        checkpoint["$waybill"]["joins"]["a"]["savedAt"] = 0
+        site.act("retry", run.id)
+        site.set_checkpoint(checkpoint)
+        parents.drain()
+    site.admin("topic purge children --yes")
+    site.admin("topic purge %RESULT%children --yes")
+    if not was_watching:
+        parents.drain()
+        assert "the ends of 2 children" in reaches(run, "failed").error and not children.drain()
+        site.act("redrive", run.id)
+    for queue in (parents, children, parents, later, parents):
+        queue.drain()
+    assert run.result(0) == ["x", "y"] and len(begun) == (2 if was_watching else 4)
+
+
+@pytest.mark.parametrize("is_sending", [True, False])
+def test_a_cancel_reaches_distant_children(stack, tmp_path, is_sending):
+    site = Cluster(stack, tmp_path)
+    child, queue = echo_on(away := distant_queue(site, "away")), site.queue()
+    run = queue.job(name="root")(lambda job: job.gather("a", [child.call(1)])).send()
+
+    @away.around_send
+    @contextlib.contextmanager
+    def cancel_in_mid_send(send):
+        if is_sending:
+            site.act("cancel", run.id)
+        yield
+
+    queue.drain()
+    run.cancel()
+    reaches(child.get(f"{run.id}/a/0"), "cancelled")
+
+
+def test_two_distant_joins_cannot_share_a_name(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    child, queue = echo_on(away := distant_queue(site, "away")), site.queue()
+    root = queue.job(name="root")(lambda job: [job.gather("a", [child.call(n)]) for n in (1, 2)])
+    run = root.send()
+    for each in (queue, away, queue):
+        each.drain()
+    assert "two joins" in reaches(run, "failed").error
 
 
 def test_plain_calls_are_checked_before_any_child_is_sent(site):

@@ -1,7 +1,7 @@
 // A stored checkpoint has the job's own value, and in an envelope the library's state.
 import { decode, encodeAgain, isObject } from "./json.js";
 
-/** A join that no server keeps. `sent` counts from the front; `hash` and `ended` are for 0.4.0. */
+/** A join that no server keeps. `sent` and `ended` count from the front; `hash` is for 0.4.0. */
 export interface DistantJoin {
   queue: string;
   count: number;
@@ -9,6 +9,9 @@ export interface DistantJoin {
   sent: number;
   ended: number;
   since: number;
+  /** The number of jobs with copies of ends, and the time up to which they have all. */
+  saved?: number;
+  savedAt?: number;
   /** The parent has failed for lost children, so its redrive sends them again. */
   resend?: boolean;
 }

@@ -1,7 +1,7 @@
 import type { Call } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
 import { runningJob } from "./depth.js";
-import { Polling } from "./distant-join.js";
+import { LostEnds, Polling } from "./distant-join.js";
 import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
 import { describeError, isFinal, meaningOf } from "./failure.js";
 import { type Hook, type Starts, surround } from "./hooks.js";
@@ -13,7 +13,7 @@ import type { ProgressBox } from "./progress-box.js";
 import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
-import { ENDS_TAG, keepEnds } from "./saved-ends.js";
+import { ENDS_TAG, keepEnds, SAVE_EVERY_MS } from "./saved-ends.js";
 import { declare, type Declared, OLD_TICK_TAG, TICK_PROPERTY } from "./schedule.js";
 import { UnknownArguments } from "./schema.js";
 import { pause } from "./time.js";
@@ -101,6 +101,10 @@ export class Delivery extends Job {
     return this.#stopped !== undefined;
   }
 
+  get awaitsChildren(): boolean {
+    return this.#awaited !== undefined || this.#polling !== undefined;
+  }
+
   stop(reason: Stopped["reason"]): void {
     this.#controller.abort((this.#stopped ??= new Stopped(reason)));
   }
@@ -132,7 +136,7 @@ export class Delivery extends Job {
         return this.#leaveToOthers(`no handler that knows all arguments (${error.message})`);
       }
       outcome = this.#outcomeOf(error);
-      if (outcome?.[1].error !== undefined && !this.#awaited && !this.#polling) {
+      if (outcome?.[1].error !== undefined && !this.awaitsChildren) {
         this.failure = { thrown: error };
       }
     } finally {
@@ -142,11 +146,14 @@ export class Delivery extends Job {
     // `Promise.all` of two joins rejects while the second is still sending.
     if (this.#joins) await this.#joins;
     if (this.#saves) await this.#saves;
-    if (!this.#awaited && !this.#polling) return outcome;
+    if (!this.awaitsChildren) return outcome;
     if (this.#stopped) return outcomeOfStop(this.#stopped);
-    const { delayMs, progress } = this.#polling ?? {};
     const until = this.#awaited && { children: [...this.#awaited].slice(0, AWAITED_MAX) };
-    return ["nack", { count: false, until, delayMs, progress }];
+    if (!this.#stored.state.joins) return ["nack", { count: false, until }];
+    // A distant join saves its ends only in a run, also while the job waits for another.
+    const { delayMs = SAVE_EVERY_MS, progress } = this.#polling ?? {};
+    const checkpoint = writeCheckpoint(this.#stored);
+    return ["nack", { count: false, until, delayMs, progress, checkpoint }];
   }
 
   async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
@@ -236,6 +243,13 @@ export class Delivery extends Job {
     const meaning = meaningOf(thrown);
     if (meaning instanceof Snooze) return ["nack", { count: false, delayMs: meaning.delayMs }];
     const error = describeError(thrown);
+    if (meaning instanceof LostEnds) {
+      meaning.join.resend = true;
+      const checkpoint = writeCheckpoint(this.#stored);
+      // Another join of this job may yet turn the outcome into a snooze.
+      delete meaning.join.resend;
+      return ["nack", { error, retry: false, checkpoint }];
+    }
     if (meaning instanceof RetryAfter) return ["nack", { error, delayMs: meaning.delayMs }];
     return ["nack", { error, retry: !isFinal(meaning) }];
   }

@@ -50,7 +50,7 @@ export async function drain(
       if (outcome) await settle(queue, reports, message, outcome);
       if (options.throwErrors && delivery.failure) throw delivery.failure.thrown;
       jobs.add(message.messageId);
-      if (outcome?.[1].until) parents.add(message.messageId);
+      if (delivery.awaitsChildren) parents.add(message.messageId);
       else {
         parents.delete(message.messageId);
         mayHaveJoined = true;

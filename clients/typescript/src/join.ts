@@ -1,7 +1,7 @@
 // Fan-out and join. The server keeps the join, sends the children and wakes their parent.
 import { BATCH_ENTRIES } from "./batcher.js";
 import type { Call } from "./call.js";
-import { areDistant, pollChildren, type PollingParent } from "./distant-join.js";
+import { areDistant, DistantChildren, type PollingParent } from "./distant-join.js";
 import { Fail, hasCode, Snooze, stopOf, type Stopped } from "./errors.js";
 import { surroundSend } from "./hooks.js";
 import { childId, digest } from "./message.js";
@@ -64,7 +64,7 @@ class Join {
 
   async children(): Promise<wire.Job[]> {
     if (areDistant(this.#queue, this.parent.queue)) {
-      return pollChildren(this.parent, this.#queue, this.name, this.calls);
+      return new DistantChildren(this.parent, this.name, this.calls).ends();
     }
     await this.#call({});
     if (this.#answer.state === "new") await this.#store();

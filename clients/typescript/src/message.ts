@@ -170,6 +170,10 @@ export function digest(text: string): string {
 }
 
 export function childId(parentId: string, joinName: string, index: number): string {
+  return `${prefixOf(parentId, joinName)}/${index}`;
+}
+
+export function prefixOf(parentId: string, joinName: string): string {
   const prefix = `${parentId}/${joinName}`;
-  return `${Buffer.byteLength(prefix) > PREFIX_BYTES_MAX ? digest(prefix) : prefix}/${index}`;
+  return Buffer.byteLength(prefix) > PREFIX_BYTES_MAX ? digest(prefix) : prefix;
 }

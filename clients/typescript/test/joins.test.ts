@@ -38,6 +38,45 @@ describe("a join", { concurrency: 4 }, () => {
     assert.deepEqual(await (await root.send()).result(), [2, 4]);
   });
 
+  // Each scene has a proxy, and so an endpoint, of its own.
+  for (const wasWatching of [true, false]) {
+    it(`outlasts distant results that it has ${wasWatching ? "saved" : "never seen"}`, async (t) => {
+      const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+      let starts = 0;
+      const part = other.queue.job("part", ({ n }: { n: number }) => (starts++, n));
+      const calls = [part.call({ n: 0 }), part.call({ n: 1 }, { delayMs: 3_600_000 })];
+      const run = await scene.queue.job("whole", (_, job) => job.gather("a", calls)).send();
+      await scene.queue.drain();
+      await other.queue.drain();
+      await scene.ageJoin("a");
+      if (wasWatching) await scene.queue.drain();
+      await other.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
+      await other.act("run");
+      const finish = () =>
+        until(async () => {
+          await other.queue.drain();
+          return (await scene.queue.drain()) === 0;
+        });
+      await finish();
+      if (!wasWatching) {
+        assert.match((await failureOf(run)).error ?? "", /redrive this job/);
+        await scene.act("redrive");
+        await finish();
+      }
+      assert.equal((await run.status()).state, "succeeded");
+      assert.deepEqual([await run.result(), starts], [[0, 1], wasWatching ? 2 : 3]);
+    });
+  }
+
+  it("cancels distant children that are just being sent", async (t) => {
+    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+    const part = other.queue.job("part", () => {});
+    const run = await scene.queue.job("whole", (_, job) => job.gather("a", [part.call()])).send();
+    other.loses = async ({ path }) => path.endsWith("/batch") && !(await run.cancel());
+    await scene.queue.drain();
+    await reaches(part.get(`${run.id}/a/0`), "cancelled");
+  });
+
   it("runs children of children with one slot, and uses no attempt", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0 });
     const tree: JobFunction<{ depth: number }, string> = scene.queue.job("tree");

@@ -231,6 +231,11 @@ class Attempt:
         self._log_failure(error)
         if self.on_error and not isinstance(meaning, Snooze):
             self.on_error(error)
+        checkpoint = self.delivery.checkpoint
+        if self.awaits_children and "joins" in checkpoint.state:
+            # A distant join saves its ends only in a run, also while the job waits for another.
+            latest = {"delayMs": _saved_ends.SAVE_EVERY_MS, "checkpoint": checkpoint.text()}
+            return "nack", latest | nack_for(meaning)
         return "nack", nack_for(meaning)
 
 

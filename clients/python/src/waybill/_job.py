@@ -162,7 +162,7 @@ class Job:
         functions = {call._function._name: call._function for call in calls}
         runs: list[Run[R]] = []
         for index, end in enumerate(ends):
-            # An end that an older library has saved has no tag.
+            # An end that a library has saved has no tag.
             tag = end.get("tag") or (calls[index]._function._name if index < len(calls) else "")
             if tag not in functions:
                 functions[tag] = relative(join.channel, end["topic"], tag)

@@ -39,9 +39,7 @@ class Join:
         self._is_blocking = is_blocking
         own = parent.channel.twin(is_blocking)
         self.channel = calls[0]._function._channel(is_blocking) if calls else own
-        shape = hash(tuple((call._message["tag"], call._message["body"]) for call in calls))
-        if calls and parent.joins.setdefault(name, shape) != shape:
-            raise Fail(f"two joins with different calls are named {name}; give each its own name")
+        check_shape(parent, name, calls)
 
     async def run(self) -> list[Fields]:
         """Returns the end of every child, or raises `Waiting`, `Fail` or `Stopped`."""
@@ -142,9 +140,19 @@ def check(calls: list[Call[Any]]) -> None:
         raise Fail("a child is sent once under an id from its parent; leave out id and unique_key")
 
 
-def child_id(parent: str, name: str, index: int) -> str:
-    """Returns the id that a server would give."""
+def check_shape(parent: Delivery, name: str, calls: list[Call[Any]]) -> None:
+    shape = hash(tuple((call._message["tag"], call._message["body"]) for call in calls))
+    if calls and parent.joins.setdefault(name, shape) != shape:
+        raise Fail(f"two joins with different calls are named {name}; give each its own name")
+
+
+def prefix_of(parent: str, name: str) -> str:
     prefix = f"{parent}/{name}"
     if len(prefix.encode()) > PREFIX_BYTES:
-        prefix = hashlib.sha256(prefix.encode()).hexdigest()[:32]
-    return f"{prefix}/{index}"
+        return hashlib.sha256(prefix.encode()).hexdigest()[:32]
+    return prefix
+
+
+def child_id(parent: str, name: str, index: int) -> str:
+    """Returns the id that a server would give."""
+    return f"{prefix_of(parent, name)}/{index}"

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ._errors import JobFailed
-from ._wire import Duration, Fields, millis, printable
+from ._wire import Duration, Fields, millis, present, printable
 
 # The server keeps less, also from both ends.
 ERROR_END_CHARS = 2000
@@ -16,6 +16,8 @@ STUCK: Fields = {"stuck": True, "error": "the function ignores its stop, and can
 
 class Fail(Exception):
     """Raise it to fail the job without a retry."""
+
+    _checkpoint: str | None = None
 
 
 class RetryAfter(Exception):
@@ -75,7 +77,7 @@ def nack_for(error: BaseException) -> Fields:
     if isinstance(error, RetryAfter):
         return error._nack | {"error": describe(error)}
     if isinstance(error, Fail):
-        return {"retry": False, "error": describe(error)}
+        return present(retry=False, error=describe(error), checkpoint=error._checkpoint)
     return {"retry": not isinstance(error, JobFailed), "error": describe(error)}
 
 
