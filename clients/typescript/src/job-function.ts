@@ -1,6 +1,6 @@
 import type { Call, Owner } from "./call.js";
 import { withDepth } from "./depth.js";
-import { Fail, Rejected, Unavailable } from "./errors.js";
+import { Fail, Unavailable } from "./errors.js";
 import { surroundSend } from "./hooks.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
@@ -13,7 +13,7 @@ import {
   templateOf,
 } from "./message.js";
 import { sendIn, type Transaction } from "./outbox.js";
-import { Run } from "./run.js";
+import { checkFunction, Run } from "./run.js";
 import { ArgumentCheck, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -69,7 +69,7 @@ export class JobFunction<Args, Result> {
   async #insert(message: wire.Message, transaction: Transaction): Promise<Run<Json<Result>>> {
     const { remote, name } = this.queue;
     const id = await sendIn(transaction, this.queue.outbox(), name, message);
-    return new Run(remote, id, Date.now());
+    return new Run(remote, id, Date.now(), message.once ? this.name : undefined);
   }
 
   async #store(message: wire.Message, isKeyed: boolean): Promise<Run<Json<Result>>> {
@@ -82,10 +82,7 @@ export class JobFunction<Args, Result> {
         cause,
       });
     });
-    if (isKeyed && tag && tag !== this.name) {
-      const advice = `a queue's functions share them, so add a prefix such as "${this.name}/"`;
-      throw new Rejected("KEY_CONFLICT", `a job of ${tag} has this id or unique key; ${advice}`);
-    }
+    if (isKeyed) checkFunction(tag, this.name);
     return new Run(remote, messageId);
   }
 

@@ -6,7 +6,8 @@ const AGE_MAX_MS = 24 * 3_600_000;
 
 export const ABSENCE_CAUSES =
   "its transaction is still open or was rolled back, no relay has sent it " +
-  "(see `waybill outbox status`), or the server no longer keeps it";
+  "(see `waybill outbox status`), the relay has rejected it (see `waybill outbox rejected`), " +
+  "or the server no longer keeps it";
 
 /** A connection to PostgreSQL, such as a client of `pg`. It runs a statement with `$1` to `$4`. */
 export interface Transaction {

@@ -3,6 +3,7 @@ import {
   hasCode,
   isQueueMissing,
   JobNotFound,
+  Rejected,
   Unavailable,
   WaybillError,
 } from "./errors.js";
@@ -26,6 +27,13 @@ interface WaitOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** Throws if the job that has the id or unique key of a send belongs to another function. */
+export function checkFunction(tag: string | undefined, name: string): void {
+  if (!tag || tag === name) return;
+  const advice = `a queue's functions share them, so add a prefix such as "${name}/"`;
+  throw new Rejected("KEY_CONFLICT", `a job of ${tag} has this id or unique key; ${advice}`);
+}
+
 /** A job that was sent. Each method throws `JobNotFound` if the server does not have it. */
 export class Run<Result = unknown> {
   /** With this id, the function's `get` finds the job in any process. */
@@ -33,9 +41,12 @@ export class Run<Result = unknown> {
   readonly #queue: RemoteQueue;
   /** The time of a send in a transaction, until the server is known to have the job. */
   #sentAt: number | undefined;
+  /** The function of such a send with an id of the caller's own, which another job may have. */
+  readonly #function: string | undefined;
 
   /** @internal */
-  constructor(queue: RemoteQueue, id: string, sentAtMs = sentAt(id)) {
+  constructor(queue: RemoteQueue, id: string, sentAtMs = sentAt(id), functionName?: string) {
+    this.#function = functionName;
     this.#queue = queue;
     this.#sentAt = sentAtMs;
     this.id = id;
@@ -126,7 +137,20 @@ export class Run<Result = unknown> {
       await pause(Math.min(Math.max(waitedMs / 2, 10), 1000), signal);
       signal?.throwIfAborted();
     }
+    if (this.#function !== undefined) {
+      checkFunction(await connection.repeat(() => this.#readTag(signal), until), this.#function);
+    }
     this.#sentAt = undefined;
+  }
+
+  /** A list of statuses lacks the tags of unfinished jobs. */
+  async #readTag(signal?: AbortSignal): Promise<string | undefined> {
+    const options = { method: "GET", signal } as const;
+    try {
+      return (await this.#queue.connection.request<wire.Job>(this.#path, undefined, options)).tag;
+    } catch (error) {
+      throw this.#explain(error);
+    }
   }
 
   async #cancel(): Promise<boolean> {

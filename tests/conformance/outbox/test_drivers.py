@@ -168,13 +168,30 @@ def test_a_run_waits_for_the_relay(shop):
         notes.within(connection).call("joined")
 
 
+def test_a_run_leaves_alone_another_functions_job_with_its_id(shop):
+    notes, connection = Notes(shop, "taken"), shop.connect(autocommit=True)
+    other = notes.queue.job(name="other")(lambda job: "foreign")
+    ended = other.options(id="ended").send()
+    notes.queue.drain()
+    waiting = other.options(id="waiting", delay=3600).send()
+    for taken in (ended, waiting):
+        run = notes.within(connection, id=taken.id).send("a")
+        for call in (run.status, run.cancel, run.retry, run.redrive, run.result):
+            with pytest.raises(waybill.Rejected, match="function other") as refusal:
+                call()
+            assert refusal.value.code == "KEY_CONFLICT"
+    assert waiting.status().state == "scheduled"
+
+
 def test_a_rolled_back_job_is_not_reported_as_cancelled(shop):
     notes, connection = Notes(shop, "undone"), shop.connect()
     id = notes.within(connection).send("a").id
     connection.rollback()
     hasty = waybill.Queue("undone", client=waybill.Client(shop.endpoint, timeout=4))
-    with pytest.raises(waybill.JobNotFound, match="rolled back"):
-        hasty.job(name="note")(lambda job: None).get(id).cancel()
+    run = hasty.job(name="note")(lambda job: None).get(id)
+    for call in (run.cancel, run.redrive):
+        with pytest.raises(waybill.JobNotFound, match="rolled back.*waybill outbox rejected"):
+            call()
 
 
 def test_namespace_schema_hooks_and_trace(shop):

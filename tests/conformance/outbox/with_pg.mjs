@@ -40,6 +40,13 @@ assert.deepEqual([await cancel, (await doomed.status()).state], [true, "cancelle
 
 const hasty = new Queue("pg", { client: new Client({ timeoutMs: 200 }) }).job("note", () => {});
 await assert.rejects(hasty.get(undone.id).cancel(), JobNotFound);
+await assert.rejects(hasty.get(undone.id).redrive(), /waybill outbox rejected/);
+const foreign = await queue.job("other", () => {}).send({}, { id: "taken", delayMs: 3_600_000 });
+const clashing = await send("clash", { id: "taken" });
+for (const method of ["status", "cancel", "retry", "redrive", "result"]) {
+  await assert.rejects(clashing[method](), { name: "Rejected", code: "KEY_CONFLICT" });
+}
+assert.equal((await foreign.status()).state, "scheduled");
 await assert.rejects((await send("keyed", { uniqueKey: "k" })).result(), /has no id/);
 // TypeORM and pg-promise return the bare rows.
 const query = async (...statement) => (await transaction.query(...statement)).rows;

@@ -14,7 +14,8 @@ AGE_MAX_S = 24 * 3600
 WARN_AFTER_S = 5
 CAUSES = (
     "its transaction is still open or was rolled back, no relay has sent it "
-    "(see `waybill outbox status`), or the server no longer keeps it"
+    "(see `waybill outbox status`), the relay has rejected it (see `waybill outbox rejected`), "
+    "or the server no longer keeps it"
 )
 
 

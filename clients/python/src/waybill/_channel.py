@@ -180,13 +180,13 @@ class Channel(ABC):
         found: Statuses = {job["messageId"]: job for job in response["jobs"]}
         return found | dict.fromkeys(response["notFound"])
 
-    async def record(self, id: str, with_message: bool) -> Fields | None:
+    async def record(self, id: str, with_message: bool, timeout: float = 0) -> Fields | None:
         """Makes one try to read all that is known of a job. Returns None if there is none."""
         query = "?include=message" if with_message else ""
         try:
             async with self._single_calls:
                 path = f"{self.path}/jobs/{quote(id, safe='')}{query}"
-                return await self.transport.call("GET", path)
+                return await self.transport.call("GET", path, timeout=timeout)
         except Rejected as error:
             if error._http_status == 404:
                 return None

@@ -136,6 +136,7 @@ class Function(Definition[R], Generic[P, R]):
         run = Run(self, id)
         if self._transaction is not None:
             run._sent_s = time.time()  # An id of the caller's own has no time in it.
+            run._may_conflict = "messageId" in self._fields
         return run
 
     def _send(self, args: tuple[Any, ...], kwargs: Fields, is_blocking: bool) -> Awaitable[str]:

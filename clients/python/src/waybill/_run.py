@@ -3,14 +3,14 @@
 import contextlib
 import math
 import time
-from collections.abc import AsyncGenerator, Awaitable, Generator
+from collections.abc import AsyncGenerator, Generator
 from typing import Generic, TypeVar, cast
 
 from . import _arrival, _manage
 from ._call import Definition
-from ._channel import Channel
+from ._channel import LAST_LOOK_S, Channel, check_repeat, timed_out
 from ._codec import as_json
-from ._errors import Error, JobFailed, JobNotFound, Rejected
+from ._errors import Error, JobFailed, JobNotFound, Rejected, Unavailable
 from ._transport import block
 from ._wire import Duration, Fields, Status, read_status, seconds
 
@@ -25,6 +25,8 @@ class Run(Generic[R]):
         self._function = function
         # The time of a send in a transaction, until the server is known to have the job.
         self._sent_s = _arrival.sent_at(id)
+        # Whether a job of another function may have this id, so that the relay rejects the send.
+        self._may_conflict = False
 
     def __repr__(self) -> str:
         return f"<Run {self.id} of {self._function._name}>"
@@ -94,7 +96,17 @@ class Run(Generic[R]):
         if _arrival.is_expected(self._sent_s):
             await _arrival.arrive(channel, self.id, patience or channel.timeout)
             self._sent_s = None
+        await self._check_function(channel, patience or channel.timeout)
         return channel
+
+    async def _check_function(self, channel: Channel, patience: float) -> None:
+        """Raises `Rejected`, as a direct send does, if the id belongs to another function's job."""
+        if not self._may_conflict:
+            return
+        timeout = min(channel.timeout, patience + LAST_LOOK_S)
+        if job := await channel.repeat(lambda: channel.record(self.id, False, timeout), patience):
+            check_repeat(job, self._function._name)
+            self._may_conflict = False
 
     async def _retry(self, is_blocking: bool) -> bool:
         return await _manage.end_delay(await self._arrived(is_blocking), self.id)
@@ -111,19 +123,28 @@ class Run(Generic[R]):
         return read_status(self._found(job))
 
     async def _redrive(self, is_blocking: bool) -> bool:
-        channel = self._channel(is_blocking)
+        channel = await self._arrived(is_blocking)
         return await _manage.change(channel, "redrive", {"id": self.id}) > 0
 
     async def _wait(self, timeout: Duration | None, is_blocking: bool) -> Fields | None:
         limit = math.inf if timeout is None else seconds(timeout)
         channel = self._channel(is_blocking)
-        if not _arrival.is_expected(self._sent_s):
+        is_expected = _arrival.is_expected(self._sent_s)
+        if not is_expected and not self._may_conflict:
             return await channel.wait(self.id, limit)
         deadline = time.monotonic() + limit
 
-        def look() -> Awaitable[Fields | None]:
-            return channel.wait(self.id, max(deadline - time.monotonic(), 0))
+        async def look() -> Fields | None:
+            try:
+                await self._check_function(channel, max(deadline - time.monotonic(), 0))
+            except Unavailable as error:
+                raise timed_out(self.id, limit) from error
+            if self._may_conflict:
+                return None
+            return await channel.wait(self.id, max(deadline - time.monotonic(), 0))
 
+        if not is_expected:
+            return await look()
         end = await _arrival.look_until(channel, self.id, look, min(limit, _arrival.AGE_MAX_S))
         if end is None and limit <= _arrival.AGE_MAX_S:
             raise TimeoutError(
