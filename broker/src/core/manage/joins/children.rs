@@ -73,12 +73,14 @@ impl Manager {
 
     /// Returns up to `max` sent children from the index `from` that are not known as successes.
     pub(crate) fn open_children(&self, key: &JoinKey, from: u32, max: usize) -> Vec<Child> {
-        let table = self.state.joins.lock();
+        let mut table = self.state.joins.lock();
         let Some(open) =
-            table.joins.get(key).filter(|open| open.has_begun() && !open.row.is_too_large)
+            table.joins.get_mut(key).filter(|open| open.has_begun() && !open.row.is_too_large)
         else {
             return Vec::new();
         };
+        open.is_partly_read |= open.row.sent < open.row.count;
+        let open = &*open;
         let indexes = (from..open.row.sent).filter(|index| !open.has_succeeded(*index));
         indexes.take(max).map(|index| child(key, open, index)).collect()
     }

@@ -149,10 +149,15 @@ impl Manager {
             (JoinStep::Sent { sent, obstacle }, Some(key)) if has_begun => {
                 self.state.store.admit(Admit::State)?;
                 let now_ms = self.state.now();
-                table
-                    .joins
-                    .entry(key.clone())
-                    .and_modify(|open| open.advance(sent, obstacle, now_ms));
+                let mut is_doubted = false;
+                if let Some(open) = table.joins.get_mut(key) {
+                    is_doubted = sent > open.row.sent && std::mem::take(&mut open.is_partly_read);
+                    open.advance(sent, obstacle, now_ms);
+                }
+                if is_doubted {
+                    table.unread.insert(key.clone());
+                    self.state.joins.signals.unread.notify_one();
+                }
                 table.save_join(key, &mut batch);
                 // If this write is lost, the sends are repeated, which stores nothing twice.
                 self.state.store.submit_lazily(batch);

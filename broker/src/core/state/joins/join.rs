@@ -48,6 +48,8 @@ pub(in crate::core) struct Join {
     /// The size of all parts.
     pub(in crate::core) bytes: u64,
     pub(in crate::core) stall: Option<Box<Stall>>,
+    /// Whether a read has left out children that were being sent, and so may have ended unheard.
+    pub(in crate::core) is_partly_read: bool,
 }
 
 #[derive(Debug, Clone)]

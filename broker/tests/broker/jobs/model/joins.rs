@@ -337,3 +337,43 @@ async fn many_more_families() {
         Box::pin(live(seed)).await;
     }
 }
+
+/// Runs a new parent up to the sends of its join `0`, which are not yet recorded.
+async fn send_family(rig: &Rig, id: &str, count: u32) -> Got {
+    send_to(rig, PARENTS, id, &[]).await;
+    let got = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    take_step(rig, &got, 0, JoinStep::Begin { queue: CHILDREN.to_owned(), count, sent: 0 }).await;
+    let calls = JoinPart::Calls { first: 0, end: count, calls: vec![json!({}); count as usize] };
+    take_step(rig, &got, 0, JoinStep::Store(calls)).await;
+    let name = format!("{PARENTS}/{id}");
+    for index in 0..count {
+        send_to(rig, CHILDREN, &format!("{id}/0/{index}"), &[(PARENT, &name)]).await;
+    }
+    got
+}
+
+#[tokio::test]
+async fn a_child_that_ends_unheard_before_its_send_is_recorded_wakes_its_parent() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let parent = send_family(&rig, "root", 2).await;
+    take_step(&rig, &parent, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+    for _ in 0..2 {
+        let child = rig.pop(CHILDREN, CHILDREN, 1, MINUTE).await.pop().unwrap();
+        settle(&rig, &child, success("done")).await;
+    }
+    // Both hints are lost, and the read after the start finds the first child.
+    let rig = rig.reopen();
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    let first_read = async {
+        let look = JoinAction::Step("0".to_owned(), JoinStep::Read { from: 1 });
+        while act(&rig, &parent, look.clone()).await.json::<JoinView>().unwrap().ended == 0 {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, first_read).await.unwrap();
+    take_step(&rig, &parent, 0, JoinStep::Sent { sent: 2, obstacle: None }).await;
+    assert_eq!(wait(&rig, &parent, 0).await, response::SUCCESS);
+    expect(&rig, (PARENTS, "root"), Waiting, None).await;
+    tasks.abort();
+}
