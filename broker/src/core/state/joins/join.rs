@@ -109,6 +109,10 @@ impl Join {
         self.ends.get(&index).is_some_and(|end| end.kind == EndKind::Success)
     }
 
+    pub(in crate::core) fn have_all_succeeded(&self) -> bool {
+        self.is_over() && self.ends.values().all(|end| end.kind == EndKind::Success)
+    }
+
     /// Returns whether an end that was found says more than the stored one.
     pub(in crate::core) fn is_news(&self, index: u32, end: &JobRecord) -> bool {
         let Some(known) = self.ends.get(&index) else { return index < self.row.count };

@@ -377,3 +377,29 @@ async fn a_child_that_ends_unheard_before_its_send_is_recorded_wakes_its_parent(
     expect(&rig, (PARENTS, "root"), Waiting, None).await;
     tasks.abort();
 }
+
+#[tokio::test]
+async fn a_failed_child_that_is_redriven_and_then_purged_is_sent_again() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let read = JoinStep::Read { from: 0 };
+    let parent = send_family(&rig, "root", 1).await;
+    take_step(&rig, &parent, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+    let child = rig.pop(CHILDREN, CHILDREN, 1, MINUTE).await.pop().unwrap();
+    settle(&rig, &child, failure("no")).await;
+    let stage = take_step(&rig, &parent, 0, read.clone()).await;
+    assert!(matches!(stage, JoinStage::Over { .. }), "{stage:?}");
+    rig.redrive(CHILDREN).await;
+    let stage = take_step(&rig, &parent, 0, read.clone()).await;
+    assert!(matches!(stage, JoinStage::Ends), "{stage:?}");
+    purge(&rig, CHILDREN).await;
+    purge(&rig, &results::topic(CHILDREN)).await;
+    purge(&rig, &format!("%DLQ%{CHILDREN}")).await;
+    let stage = take_step(&rig, &parent, 0, read.clone()).await;
+    assert!(matches!(stage, JoinStage::Failed(_)), "{stage:?}");
+    settle(&rig, &parent, failure("lost")).await;
+    rig.redrive(PARENTS).await;
+    let parent = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    let stage = take_step(&rig, &parent, 0, read).await;
+    assert!(matches!(&stage, JoinStage::Sends { calls, .. } if calls.len() == 1), "{stage:?}");
+}
