@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::joins::JoinPart;
 use waybill_protocol::message::peek_properties;
-use waybill_store::{Admit, Batch};
+use waybill_store::{Admit, Batch, Keyspace};
 
 use crate::core::ends::Job;
 use crate::core::manage::Manager;
@@ -85,10 +85,22 @@ impl Manager {
                 arriving.since_ms = now_ms;
             });
             let key = (number, name);
-            if !table.joins.contains_key(&key) {
+            // After an aborted transfer, the parent may have run on at its old broker.
+            let earlier = table.joins.get_mut(&key);
+            let earlier = earlier
+                .filter(|known| known.row.queue == row.queue && known.row.count == row.count);
+            if let Some(known) = earlier {
+                // These two describe the parts that have arrived here.
+                let stored = row.stored.max(known.row.stored);
+                let is_too_large = row.is_too_large || known.row.is_too_large;
+                known.row = JoinRow { stored, is_too_large, ..row };
+            } else {
+                for replaced in table.remove_join(&key) {
+                    batch.delete(Keyspace::Meta, &replaced);
+                }
                 table.insert_join(key.clone(), row);
-                table.save_join(&key, &mut batch);
             }
+            table.save_join(&key, &mut batch);
             drop(self.state.store.submit(batch));
             if let Some(part) = part {
                 drop(self.add_part(&mut table, (topic, &key), part)?);
