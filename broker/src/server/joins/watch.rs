@@ -29,6 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The cancelled parents whose children are cancelled side by side, so that they share writes.
 const CANCELS_AT_ONCE: usize = 32;
+/// The requests of one parent in a round, so that a huge join does not hold up other cancels.
+const REQUESTS_PER_TURN: usize = 4;
 
 impl Broker {
     /// Runs the tasks on the current core, until the broker stops.
@@ -191,22 +193,21 @@ async fn pass_cancels(broker: &Broker, core: &Core) {
     }
 }
 
-async fn cancel_children(broker: &Broker, core: &Core, parent: CancelledParent) {
-    let began_ms = core.state.now();
-    let mut is_confirmed = true;
-    for key in &parent.joins {
-        let mut from = 0;
-        while let Some((children, next)) =
-            core.manage.children_to_cancel(key, from, CHILDREN_AT_ONCE)
-        {
-            from = next;
-            let message = PeerMessage::Cancel(children.clone());
-            let (here, elsewhere) = tokio::join!(
-                core.manage.cancel_children(&children),
-                tell_all(broker, &message, response::SUCCESS)
-            );
-            is_confirmed &= here.is_ok() && elsewhere;
+/// Takes one turn at the children of a cancelled parent.
+async fn cancel_children(broker: &Broker, core: &Core, mut parent: CancelledParent) {
+    for _ in 0..REQUESTS_PER_TURN {
+        let Some(children) = core.manage.children_to_cancel(&mut parent, CHILDREN_AT_ONCE) else {
+            core.manage.finish_cancel(&parent);
+            return;
+        };
+        let message = PeerMessage::Cancel(children.clone());
+        let (here, elsewhere) = tokio::join!(
+            core.manage.cancel_children(&children),
+            tell_all(broker, &message, response::SUCCESS)
+        );
+        if here.is_err() || !elsewhere {
+            parent.note_failure();
         }
     }
-    core.manage.finish_cancel(&parent, began_ms, is_confirmed);
+    core.manage.pause_cancel(parent);
 }

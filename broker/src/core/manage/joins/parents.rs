@@ -13,7 +13,7 @@ use crate::core::manage::Manager;
 use crate::core::manage::cancel_many::moving;
 use crate::core::settle::outcome::{ForcedEnd, Outcome};
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::joins::JoinKey;
+use crate::core::state::joins::CancelPass;
 use crate::error::BrokerError;
 use crate::rows::join::ParentRow;
 
@@ -32,7 +32,14 @@ const LOOKUPS_MAX: usize = 512;
 #[derive(Debug)]
 pub(crate) struct CancelledParent {
     number: u64,
-    pub(crate) joins: Vec<JoinKey>,
+    pass: CancelPass,
+}
+
+impl CancelledParent {
+    /// Notes that some broker has not confirmed a cancel, so that another try follows this one.
+    pub(crate) fn note_failure(&mut self) {
+        self.pass.has_failed = true;
+    }
 }
 
 /// Jobs to cancel, if they name this parent. So a join reaches no job that was not sent for it.
@@ -114,50 +121,69 @@ impl Manager {
     }
 
     /// Returns the cancelled parents that are due, or else the milliseconds until the next is.
+    ///
+    /// The newly cancelled come first, and then those that have waited longest for their turn.
     pub(crate) fn cancelled_parents(&self) -> (Vec<CancelledParent>, Option<i64>) {
         let now_ms = self.state.now();
         let table = self.state.joins.lock();
-        let due = table.cancels.iter().filter(|(_, next_ms)| **next_ms <= now_ms);
-        let parent = |(&number, _)| {
-            let joins = table.joins_of(number).map(|(key, _)| key.clone()).collect();
-            CancelledParent { number, joins }
-        };
+        let turns = table.cancels.iter().map(|(number, next_ms)| (*next_ms, *number));
+        let mut due = Vec::from_iter(turns.filter(|(next_ms, _)| *next_ms <= now_ms));
+        due.sort_unstable();
+        let mut parents = Vec::new();
+        for (_, number) in due.into_iter().take(PARENTS_AT_ONCE) {
+            let fresh = CancelPass { began_ms: now_ms, ..CancelPass::default() };
+            let pass = table.cancel_passes.get(&number).cloned().unwrap_or(fresh);
+            parents.push(CancelledParent { number, pass });
+        }
         let pause_ms = table.cancels.values().min().map(|next_ms| (next_ms - now_ms).max(0));
-        (due.take(PARENTS_AT_ONCE).map(parent).collect(), pause_ms)
+        (parents, pause_ms)
     }
 
-    /// Returns up to `max` children of such a parent from the index `from`, and the next index.
+    /// Returns the next children of such a parent, up to `max` and of one join.
     pub(crate) fn children_to_cancel(
         &self,
-        key: &JoinKey,
-        from: u32,
+        cancelled: &mut CancelledParent,
         max: usize,
-    ) -> Option<(CancelledChildren, u32)> {
+    ) -> Option<CancelledChildren> {
+        let number = cancelled.number;
+        let pass = &mut cancelled.pass;
         let table = self.state.joins.lock();
-        let parent = table.parents.get(&key.0)?.row.cancelled_as.clone()?;
-        let open = table.joins.get(key).filter(|open| open.has_begun() || open.row.sent > 0)?;
-        let indexes = (from..open.row.count).filter(|index| !open.has_succeeded(*index));
-        let indexes = Vec::from_iter(indexes.take(max));
-        let ids = indexes.iter().map(|index| child_id(&open.row.prefix, *index)).collect();
-        Some((
-            CancelledChildren { queue: open.row.queue.clone(), parent, ids },
-            indexes.last()? + 1,
-        ))
+        let parent = table.parents.get(&number)?.row.cancelled_as.clone()?;
+        let rest = (number, pass.join.clone())..(number + 1, String::new());
+        for ((_, name), open) in table.joins.range(rest) {
+            if !open.has_begun() && open.row.sent == 0 {
+                continue;
+            }
+            let from = if *name == pass.join { pass.from } else { 0 };
+            let indexes = (from..open.row.count).filter(|index| !open.has_succeeded(*index));
+            let indexes = Vec::from_iter(indexes.take(max));
+            let Some(last) = indexes.last() else { continue };
+            pass.join.clone_from(name);
+            pass.from = last + 1;
+            let ids = indexes.iter().map(|index| child_id(&open.row.prefix, *index)).collect();
+            return Some(CancelledChildren { queue: open.row.queue.clone(), parent, ids });
+        }
+        None
     }
 
-    /// Forgets a cancelled parent once `is_confirmed` by all brokers, unless more children may come.
-    pub(crate) fn finish_cancel(
-        &self,
-        parent: &CancelledParent,
-        began_ms: i64,
-        is_confirmed: bool,
-    ) {
+    /// Lets the other cancelled parents have their turns before this one goes on.
+    pub(crate) fn pause_cancel(&self, parent: CancelledParent) {
         let mut table = self.state.joins.lock();
+        if table.cancels.contains_key(&parent.number) {
+            table.cancels.insert(parent.number, self.state.now());
+            table.cancel_passes.insert(parent.number, parent.pass);
+        }
+    }
+
+    /// Forgets a cancelled parent once all brokers have confirmed, unless more children may come.
+    pub(crate) fn finish_cancel(&self, parent: &CancelledParent) {
+        let mut table = self.state.joins.lock();
+        table.cancel_passes.remove(&parent.number);
         let Some(cancelled) = table.parents.get(&parent.number) else { return };
-        let age_ms = began_ms - cancelled.since_ms;
+        let age_ms = parent.pass.began_ms - cancelled.since_ms;
         let were_all_sent =
             table.joins_of(parent.number).all(|(_, open)| open.row.sent == open.row.count);
-        if is_confirmed
+        if !parent.pass.has_failed
             && (were_all_sent || age_ms > SENDS_OVER_MS)
             && self.state.store.admit(Admit::State).is_ok()
         {

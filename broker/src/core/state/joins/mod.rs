@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 pub(crate) use self::join::kind_of;
 pub(in crate::core) use self::join::{Join, prefix_of};
 pub(crate) use self::table::JoinKey;
-pub(in crate::core) use self::table::JoinTable;
+pub(in crate::core) use self::table::{CancelPass, JoinTable};
 
 /// The hints that may wait for the other brokers. Beyond it, those read all their joins instead.
 const OUTBOX_MAX: usize = 65_536;

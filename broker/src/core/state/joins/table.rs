@@ -38,6 +38,17 @@ impl Parent {
     }
 }
 
+/// How far one try to cancel all children of a parent has come. It takes turns with the others.
+#[derive(Debug, Clone, Default)]
+pub(in crate::core) struct CancelPass {
+    pub(in crate::core) began_ms: i64,
+    /// The name of the join and the index of the child at which it goes on.
+    pub(in crate::core) join: String,
+    pub(in crate::core) from: u32,
+    /// Whether some broker has not confirmed some of the cancels.
+    pub(in crate::core) has_failed: bool,
+}
+
 /// Each change adds its rows to a batch, which the caller submits under the table's lock.
 #[derive(Debug, Default)]
 pub(in crate::core) struct JoinTable {
@@ -58,6 +69,8 @@ pub(in crate::core) struct JoinTable {
     pub(in crate::core) checks: BTreeSet<(i64, u64)>,
     /// The cancelled parents, each with the lease time of the next try to cancel its children.
     pub(in crate::core) cancels: BTreeMap<u64, i64>,
+    /// The tries that wait for their next turn, by parent.
+    pub(in crate::core) cancel_passes: BTreeMap<u64, CancelPass>,
     /// The keys of the rows that removed parents have left.
     pub(in crate::core) void: Vec<Vec<u8>>,
 }
@@ -118,6 +131,7 @@ impl JoinTable {
         }
         self.by_id.remove(&(parent.row.group, parent.row.id.clone(), number));
         self.cancels.remove(&number);
+        self.cancel_passes.remove(&number);
         Some(parent)
     }
 

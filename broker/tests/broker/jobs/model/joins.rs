@@ -403,3 +403,23 @@ async fn a_failed_child_that_is_redriven_and_then_purged_is_sent_again() {
     let stage = take_step(&rig, &parent, 0, read).await;
     assert!(matches!(&stage, JoinStage::Sends { calls, .. } if calls.len() == 1), "{stage:?}");
 }
+
+#[tokio::test]
+async fn the_cancel_of_a_huge_join_takes_turns_with_other_cancels() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    send_to(&rig, PARENTS, "huge", &[]).await;
+    let huge = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    for join in 0..20 {
+        let begin = JoinStep::Begin { queue: CHILDREN.to_owned(), count: 1_000_000, sent: 1 };
+        take_step(&rig, &huge, join, begin).await;
+    }
+    send_to(&rig, CHILDREN, "huge/0/2500", &[(PARENT, "parents/huge")]).await;
+    send_family(&rig, "small", 1).await;
+    for (parent, child) in [("huge", "huge/0/2500"), ("small", "small/0/0")] {
+        rig.ok(about(PARENTS, own::CANCEL_MESSAGE, &[("messageId", parent)])).await;
+        expect(&rig, (CHILDREN, child), Cancelled, None).await;
+    }
+    tasks.abort();
+}
