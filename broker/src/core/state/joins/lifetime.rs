@@ -92,6 +92,11 @@ impl State {
         if earlier.is_empty() && !self.joins.is_used() {
             return;
         }
+        // The group of a job queue may also read other topics. Their workers need no right on that
+        // queue, so their jobs must not pass for the parents that have the same ids there.
+        if self.catalog.topic(&of.group_name).is_none_or(|queue| queue.id != of.topic) {
+            return;
+        }
         let id = self.job_id(raw, message.entry.position);
         let mut table = self.joins.lock_for_use();
         let known = table.at(of.job(message.queue, message.entry.offset));

@@ -423,3 +423,24 @@ async fn the_cancel_of_a_huge_join_takes_turns_with_other_cancels() {
     }
     tasks.abort();
 }
+
+#[tokio::test]
+async fn a_checkpoint_on_another_topic_cancels_no_child_of_a_parent_with_the_same_id() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    send_family(&rig, "root", 1).await;
+    rig.topic("t", 1).await;
+    send_to(&rig, "t", "root", &[]).await;
+    let namesake = rig.pop(PARENTS, "t", 1, MINUTE).await.pop().unwrap();
+    let claim = json!({"$waybill": {"joins": {"0": {"queue": CHILDREN, "count": 1, "sent": 1}}}});
+    let report = Report { checkpoint: Some(claim.to_string()), ..Report::default() };
+    let mut request = reports([(&namesake, report)]);
+    request.ext.set("consumerGroup", PARENTS);
+    assert_eq!(codes(&rig.ok(request).await), [response::SUCCESS]);
+    let fields = [("consumerGroup", PARENTS), ("topic", "t"), ("messageId", "root")];
+    // A cancel returns once it has reached the children.
+    rig.ok(command(own::CANCEL_MESSAGE, &fields)).await;
+    expect(&rig, (CHILDREN, "root/0/0"), Waiting, None).await;
+    tasks.abort();
+}
