@@ -18,6 +18,9 @@ RENEWED = "waybill_sidecar_receipts_renewed_total"
 class Stream:
     def __init__(self, sidecar, group, session="pod@1", **fields):
         self.connection = http.client.HTTPConnection(sidecar.address, timeout=LIMIT_S)
+        if fields.get("localAddress") is True:
+            self.connection.connect()
+            fields["localAddress"] = "{}:{}".format(*self.connection.sock.getsockname())
         body = json.dumps({"session": session, "forMs": 120_000} | fields)
         self.connection.request("POST", f"/v1/groups/{group}/sessions", body)
         self.answer = self.connection.getresponse()
@@ -119,6 +122,16 @@ def test_the_end_of_a_newer_stream_leaves_the_older_one_in_force(cluster):
     Stream(queue.sidecar, "q").close()
     assert not queue.receive(worker="next", waitMs=8_000)
     stream.close()
+
+
+def test_a_death_moves_the_job_that_another_sidecar_has_just_delivered(cluster):
+    queue = Queue(cluster, "q")
+    name = queue.send()
+    stream = Stream(cluster.add_sidecar(), "q", localAddress=True)
+    assert queue.receive(session="pod@1")
+    stream.close()
+    (again,) = queue.receive(worker="next", waitMs=15_000)
+    assert again["messageId"] == name
 
 
 def test_a_stream_is_pinged_only_while_its_worker_has_a_job(cluster):

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use waybill_protocol::internal::sessions::StoppedJob;
 
 use super::followed::{Session, SessionNews};
@@ -188,8 +188,18 @@ impl Drop for SessionStream {
         if is_counted {
             self.core.sessions.close_stream(&self.session.client);
             if self.link.has_died(self.terms.local_address) {
-                self.core.sessions.record_death(&self.session.client);
+                tokio::spawn(report_death(Arc::clone(&self.core), Arc::clone(&self.session)));
             }
         }
+    }
+}
+
+/// Asks the brokers first, since the fatal job may have come through another sidecar a moment ago.
+///
+/// This sidecar would neither release that job nor count it, and so blame the death on the others.
+/// If a broker is slow, the worker gets the usual grace period, in which the news arrives.
+async fn report_death(core: Arc<Messaging>, session: Arc<Session>) {
+    if timeout(limits::SESSION_SYNC_PERIOD, core.sync_session(&session)).await.is_ok() {
+        core.sessions.record_death(&session.client);
     }
 }
