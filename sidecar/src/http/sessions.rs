@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
@@ -81,13 +81,23 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
             let namespace = name.strip_suffix(&shown).unwrap_or_default().to_owned();
             let holder =
                 if handles == Some(true) { Some(format!("{SESSION_MARK}{session}")) } else { None };
-            let group = GroupEvents { events, group: name, namespace, holder };
-            // The end of one group's events, as when a permission is withdrawn, ends the whole stream.
-            let parts = stream::unfold(group, next_part).map(Some).chain(stream::once(ready(None)));
-            Ok::<_, Failure>(parts.boxed())
+            Ok::<_, Failure>(GroupEvents { events, group: name, namespace, holder })
         });
     }
-    let opened = try_join_all(openings).await?;
+    let results = join_all(openings).await;
+    // The refusal of one queue must not take its running jobs in the others from a living worker.
+    let has_jobs = results.iter().flatten().any(|group| group.events.has_jobs());
+    let mut opened = Vec::with_capacity(results.len());
+    for result in results {
+        let group = match result {
+            Ok(group) => group,
+            Err(_) if has_jobs => continue,
+            Err(failure) => return Err(failure),
+        };
+        // The end of one group's events, as when a permission is withdrawn, ends the whole stream.
+        let parts = stream::unfold(group, next_part).map(Some).chain(stream::once(ready(None)));
+        opened.push(parts.boxed());
+    }
     let parts = stream::select_all(opened).scan((), |_, part| ready(part));
     let first = stream::once(ready(encode("ready", &json!({ "forMs": for_ms }))));
     Ok(sse::response(first.chain(parts)))

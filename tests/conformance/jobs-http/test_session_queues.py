@@ -8,7 +8,9 @@ import pytest
 from caller import Cluster
 from harness import LIMIT_S
 from harness.command import WAYBILL, run
+from harness.servers import fetch
 from harness.waiting import until
+from teams import SECRET, login
 
 QUEUES = ["a", "b", "a-name-that-is-too-long-for-an-id"]
 
@@ -124,6 +126,33 @@ def test_each_queue_sees_the_slots_that_are_left_for_it(cluster):
     until("the stuck slot shows", lambda: "1 of 3 slots stuck" in worker.describe("b"))
     worker.report("ack", jobs[1])
     until("a slot is free", lambda: "all slots are busy" not in worker.describe("b"))
+
+
+def test_the_loss_of_one_permission_takes_no_job_of_another_queue(cluster, folder):
+    def permit(*queues):
+        rights = [{"topic": queue, "actions": ["PUB", "SUB"]} for queue in queues]
+        rights += [{"group": queue} for queue in queues]
+        user = {"accessKey": "team", "secretKey": SECRET, "permissions": rights}
+        (folder / "users.yaml").write_text(json.dumps({"users": [user]}))
+
+    def call(path, **fields):
+        body = json.dumps(fields).encode()
+        return fetch(sidecar.address, f"/v1/{path}", body, Authorization=login("team"))[0]
+
+    def open_stream():
+        return call("sessions", session="pod@1", queues=["a", "b"], forMs=1_000)
+
+    permit("a", "b")
+    checks = {"authenticationEnabled": "true", "authorizationEnabled": "true"}
+    sidecar = cluster.add_sidecar(usersFilePath=folder / "users.yaml", **checks)
+    for queue in "ab":
+        cluster.admin(f"queue create {queue}")
+    assert call("topics/a/messages", body="x") == 200
+    assert call("sessions/pod@1/receive", queues=["a", "b"]) == 200
+    permit("a")
+    until("the change applies", lambda: open_stream() and call("topics/b/messages", body="x") == 403)
+    until("the stream opens", lambda: open_stream() == 200)
+    assert call("sessions", session="idle@1", queues=["a", "b"]) == 403
 
 
 @pytest.mark.parametrize(

@@ -142,8 +142,13 @@ impl SessionStream {
         }
     }
 
+    /// Returns whether any broker has listed a running job of the session.
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.session.has_broker(|news| news.leases > 0)
+    }
+
     fn next_ping(&self) -> Option<Instant> {
-        if self.session.has_broker(|news| news.leases > 0) { self.ping_at } else { None }
+        if self.has_jobs() { self.ping_at } else { None }
     }
 
     /// Returns `None` after a clean stop, or once a newer stream has replaced this one.
