@@ -2,16 +2,18 @@
 
 import asyncio
 import signal
+import socket
 import subprocess
 import threading
+import time
 from pathlib import Path
 
 import fleet
 import pytest
 import waybill
-from harness import LIMIT_S
+from harness import LIMIT_S, ports
 from harness.waiting import until
-from support import Cluster, children_of, echo_on, reaches
+from support import Cluster, Link, children_of, echo_on, reaches
 
 
 def test_queues_share_a_concurrency_a_name_a_keeper_and_a_clean_stop(site):
@@ -70,6 +72,24 @@ def test_the_queues_of_two_servers_share_the_slots_through_an_outage_of_one(stac
     far.sidecar.start()  # The response to an ack may have been lost.
     worker.join(LIMIT_S)
     assert not worker.is_alive()
+
+
+def test_a_stream_that_gets_no_response_is_followed_by_another_within_the_overlap(stack, tmp_path):
+    site, times = Cluster(stack, tmp_path), []
+
+    class LostSidecar(Link):
+        def _pump(self, source, sink, pair):
+            if source is pair[0] and b"/sessions HTTP" in source.recv(200, socket.MSG_PEEK):
+                times.append(time.monotonic())
+                if len(times) == 1:
+                    return
+            super()._pump(source, sink, pair)
+
+    link = LostSidecar(ports.address(), site.endpoint)
+    stack.callback(link.close)
+    site.work(link.queue())
+    until("the second stream", lambda: len(times) > 1)
+    assert times[1] - times[0] < 10
 
 
 def test_a_further_idle_queue_costs_under_a_mebibyte(site):

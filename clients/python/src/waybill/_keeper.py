@@ -25,7 +25,7 @@ from ._sockets import SharedSockets
 from ._transport import Transport
 from ._wire import Fields
 
-RETRY_S = 0.5
+RETRY_S, READY_S = 0.5, 3
 LOOK_EVERY_S, PROGRESS_INTERVAL_S = 0.05, 0.25
 
 
@@ -83,16 +83,24 @@ class Keeping:
         return task
 
     async def _open_streams(self, session: SessionOrder) -> None:
+        # The next stream overlaps the last third of this one.
+        hold_s = session.stream_ms / 1000 * 2 / 3 - RETRY_S
+        ready_s = min(READY_S, hold_s)
         while True:
+            ready = asyncio.Event()
             ping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            reader = self._spawn(self._read_stream(session, ping))
-            # The next stream overlaps this one.
-            hold_s = session.stream_ms / 1000 * 2 / 3 - RETRY_S
-            await asyncio.wait([reader, ping], timeout=hold_s, return_when=asyncio.FIRST_COMPLETED)
+            ends = [self._spawn(self._read_stream(session, ready, ping)), ping]
+            # If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
+            await asyncio.wait(ends, timeout=ready_s, return_when=asyncio.FIRST_COMPLETED)
+            if ready.is_set():
+                rest_s = hold_s - ready_s
+                await asyncio.wait(ends, timeout=rest_s, return_when=asyncio.FIRST_COMPLETED)
             if not ping.done():
                 await asyncio.sleep(RETRY_S)
 
-    async def _read_stream(self, session: SessionOrder, ping: asyncio.Future[None]) -> None:
+    async def _read_stream(
+        self, session: SessionOrder, ready: asyncio.Event, ping: asyncio.Future[None]
+    ) -> None:
         name, queues = session.name, list(session.grace_s)
         fields: Fields = {"session": name, "concurrency": session.concurrency, "handles": True}
         fields["forMs"] = session.stream_ms
@@ -105,6 +113,8 @@ class Keeping:
         events = self._channels[name].transport.session_events(path, fields, self._sockets)
         try:
             async for kind, data in events:
+                if kind == "ready":
+                    ready.set()
                 if kind == "ping" and not ping.done():
                     ping.set_result(None)
                 if kind not in ("ready", "stop", "drain", "ending"):
