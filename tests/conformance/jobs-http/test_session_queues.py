@@ -150,7 +150,9 @@ def test_the_loss_of_one_permission_takes_no_job_of_another_queue(cluster, folde
     assert call("topics/a/messages", body="x") == 200
     assert call("sessions/pod@1/receive", queues=["a", "b"]) == 200
     permit("a")
-    until("the change applies", lambda: open_stream() and call("topics/b/messages", body="x") == 403)
+    until(
+        "the change applies", lambda: open_stream() and call("topics/b/messages", body="x") == 403
+    )
     until("the stream opens", lambda: open_stream() == 200)
     assert call("sessions", session="idle@1", queues=["a", "b"]) == 403
 
