@@ -87,7 +87,8 @@ def test_a_stream_that_gets_no_response_is_followed_by_another_within_the_overla
 
     link = LostSidecar(ports.address(), site.endpoint)
     stack.callback(link.close)
-    site.work(link.queue())
+    echo_on(queue := link.queue())
+    site.work(queue)
     until("the second stream", lambda: len(times) > 1)
     assert times[1] - times[0] < 10
 
@@ -179,6 +180,22 @@ def test_a_slow_job_that_ignores_its_timeout_still_succeeds(site, monkeypatch, c
     site.work(queue)
     run = slow.send()
     assert until("the late success", lambda: site.job(run.id).get("result")) == '"late"'
+
+
+@pytest.mark.parametrize("how", ["native", "gil"])
+def test_a_job_with_a_timeout_of_its_own_has_no_longer_grace(site, how):
+    site.variables["STOP_GRACE_S"] = "0.1"
+    worker = site.command("fleet:videos")
+
+    def exit_code():
+        # On a busy machine, a job can time out before it begins.
+        counts = fleet.videos.counts()
+        if counts["waiting"] + counts["running"] == 0:
+            fleet.hung.options(job_timeout=2).send(how)
+        return worker.poll()
+
+    assert until("the worker exits", exit_code) in (1, signal.SIGXCPU)
+    site.note_of("hung")
 
 
 def test_a_job_that_gets_stuck_twice_fails_and_its_slots_are_shown(stack, tmp_path):

@@ -81,6 +81,16 @@ describe("a job that hangs", { concurrency: true }, () => {
     assert.match(worker.log, /is stuck/);
   });
 
+  it("has only a further timeout of its own, however long its queue's is", async (t) => {
+    const scene = await Scene.open(t, server, { retries: 0 });
+    await scene.queue.job("spin").send(undefined, { jobTimeoutMs: 2000 });
+    const worker = scene.spawn(`
+      queue.job("spin", () => { for (;;) ${BLOCK}; });
+      await queue.work();`);
+    assert.deepEqual(await worker.closed, [1, null]);
+    assert.match(worker.log, /is stuck/);
+  });
+
   it("is not mistaken for the sound job that blocks it", async (t) => {
     const scene = await Scene.open(t, server, { jobTimeoutMs: 2000, retries: 0 });
     const others = scene.otherQueue("long");

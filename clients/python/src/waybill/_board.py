@@ -16,8 +16,9 @@ import msgspec
 FREE, RUNNING, TOLD, STUCK = range(4)
 NO_NEWS, NEWS = range(2)
 CELL_BYTES = 4096
-# A cell begins with the key of its delivery, and then has a report's checksum and length.
-KEY, HEAD = struct.Struct("I"), struct.Struct("II")
+# A cell begins with the key and the grace of its delivery, and then has a report's checksum and
+# length.
+JOB, HEAD = struct.Struct("Id"), struct.Struct("II")
 
 
 class Progress(msgspec.Struct):
@@ -66,11 +67,11 @@ class Board:
         """The memory stays, since a job's thread may outlast its worker."""
         os.close(self.descriptor)
 
-    def occupy(self, session: str, delivery: str) -> "Cell | None":
+    def occupy(self, session: str, delivery: str, grace_s: float) -> "Cell | None":
         index = self._memory.find(b"\0", 0, self.size)
         if index < 0:
             return None
-        KEY.pack_into(self._memory, self._cells + index * CELL_BYTES, key_of(session, delivery))
+        JOB.pack_into(self._memory, self._start(index), key_of(session, delivery), grace_s)
         self._memory[index] = RUNNING
         return Cell(self, index, session)
 
@@ -79,23 +80,23 @@ class Board:
 
     def mark_stuck(self, cell: "Cell") -> None:
         """From now on the cell has the key of its session, whose stuck slots the keeper counts."""
-        KEY.pack_into(self._memory, self._start(cell.index), key_of(cell.session, ""))
+        JOB.pack_into(self._memory, self._start(cell.index), key_of(cell.session, ""), 0)
         self._memory[cell.index] = STUCK
 
     def count_stuck(self, session: str) -> int:
-        keys = (KEY.unpack_from(self._memory, self._start(at))[0] for at in self._find(STUCK, 0))
+        keys = (JOB.unpack_from(self._memory, self._start(at))[0] for at in self._find(STUCK, 0))
         return sum(key == key_of(session, "") for key in keys)
 
-    def keys(self, state: int) -> set[int]:
-        """Returns the keys of the deliveries in a state."""
+    def graces(self, state: int) -> dict[int, float]:
+        """By the key of each delivery in a state, returns the time that it has after a stop."""
         indexes = self._find(state, 0)
-        return {KEY.unpack_from(self._memory, self._start(index))[0] for index in indexes}
+        return dict(JOB.unpack_from(self._memory, self._start(index)) for index in indexes)
 
     def write(self, index: int, report: ProgressReport) -> None:
         text = msgspec.json.encode(report)
         record = HEAD.pack(zlib.crc32(text), len(text)) + text
-        start = self._start(index) + KEY.size
-        if KEY.size + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
+        start = self._start(index) + JOB.size
+        if JOB.size + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
             self._memory[start : start + len(record)] = record
             self._memory[self.size + index] = NEWS
 
@@ -104,7 +105,7 @@ class Board:
         for index in self._find(NEWS, self.size):
             self._memory[self.size + index] = NO_NEWS
             start = self._start(index)
-            record = self._memory[start + KEY.size : start + CELL_BYTES]
+            record = self._memory[start + JOB.size : start + CELL_BYTES]
             checksum, length = HEAD.unpack_from(record)
             text = record[HEAD.size : HEAD.size + length]
             if not text or zlib.crc32(text) != checksum:  # The job is writing at this moment.

@@ -12,6 +12,7 @@ from ._threads import notify
 from ._wire import Fields, StopReason
 
 PROGRESS_INTERVAL_S = 0.25
+JOB_TIMEOUT_PROPERTY = "WAYBILL_JOB_TIMEOUT_MS"
 
 
 class Delivery:
@@ -32,6 +33,14 @@ class Delivery:
         self._progress: Progress | None = None
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
+
+    def job_timeout_s(self) -> float:
+        """Returns the job's own timeout or its queue's, whichever is shorter."""
+        text = self.message.properties.get(JOB_TIMEOUT_PROPERTY)
+        usual_s = self.channel.job_timeout_s()
+        if text is None or not text.isdecimal():
+            return usual_s
+        return min(float(text) / 1000, usual_s)
 
     def borrow(self, cell: Cell) -> None:
         """Uses the cell that another process has occupied, and will free."""

@@ -57,7 +57,7 @@ class Keeping:
         self._tasks: set[asyncio.Task[None]] = set()
         # By cell: the newest report that is not sent yet, or None during the pause after one.
         self._progress: dict[int, ProgressReport | None] = {}
-        # By the key of a stopped delivery: the time from which it counts as stuck, and its stop.
+        # By the key of a stopped delivery: the time of its first stop, and that stop.
         self._stops: dict[int, tuple[float, Event]] = {}
 
     async def run(self) -> None:
@@ -66,7 +66,7 @@ class Keeping:
         for session in self._order.sessions:
             transport = transports[session.endpoint]
             # A report names no queue, so the channel of any will do.
-            queue = QueueSpec(next(iter(session.grace_s)))
+            queue = QueueSpec(session.queues[0])
             self._channels[session.name] = AsyncChannel(queue, transport, alone)
             self._spawn(self._open_streams(session))
         while True:
@@ -101,7 +101,7 @@ class Keeping:
     async def _read_stream(
         self, session: SessionOrder, ready: asyncio.Event, ping: asyncio.Future[None]
     ) -> None:
-        name, queues = session.name, list(session.grace_s)
+        name, queues = session.name, session.queues
         fields: Fields = {"session": name, "concurrency": session.concurrency, "handles": True}
         fields["forMs"] = session.stream_ms
         fields["pingMs"] = session.ping_ms
@@ -130,9 +130,8 @@ class Keeping:
                 emit(Event(name, "broken", message=str(error)))
 
     def _note_stop(self, session: SessionOrder, stop: Event) -> None:
-        if (blocked_s := self._order.blocked_s) is not None:
-            stuck_at = time.monotonic() + session.grace_s.get(stop.topic, 0) + blocked_s
-            self._stops.setdefault(key_of(session.name, stop.delivery), (stuck_at, stop))
+        if self._order.blocked_s is not None:
+            self._stops.setdefault(key_of(session.name, stop.delivery), (time.monotonic(), stop))
 
     def _look(self, board: Board) -> bool:
         """Acts on the board. Returns whether a job has reported lately."""
@@ -155,18 +154,21 @@ class Keeping:
 
     def _is_worker_blocked(self, board: Board) -> bool:
         """Returns whether the worker has missed a stop for long, and has no sound job left."""
-        untold = board.keys(RUNNING)
+        untold = board.graces(RUNNING)
         self._stops = {key: stop for key, stop in self._stops.items() if key in untold}
-        now = time.monotonic()
-        is_overdue = all(key in self._stops and self._stops[key][0] < now for key in untold)
+        latest = time.monotonic() - (self._order.blocked_s or 0)
+        is_overdue = all(
+            key in self._stops and self._stops[key][0] + grace_s < latest
+            for key, grace_s in untold.items()
+        )
         # A worker that has seen all stops runs, and deals with its jobs itself.
         return bool(untold) and is_overdue and self._has_stayed(board)
 
     def _has_stayed(self, board: Board) -> bool:
         """After a pause of the whole machine, the worker has yet to read its events."""
-        before = board.keys(RUNNING)
+        before = board.graces(RUNNING)
         time.sleep(1)
-        return before == board.keys(RUNNING)
+        return before == board.graces(RUNNING)
 
     async def _report_stuck(self) -> None:
         """Among several jobs, the one that blocks is unknown, and the others are not to blame."""

@@ -7,8 +7,7 @@ from ._transport import Endpoint
 
 class SessionOrder(msgspec.Struct):
     name: str
-    # For each of its queues, the time that a stopped job has to end.
-    grace_s: dict[str, float]
+    queues: list[str]
     endpoint: Endpoint
     concurrency: int
     stream_ms: int

@@ -18,7 +18,6 @@ import msgspec
 from . import _worker
 from ._attempt import Attempt, Outcome
 from ._call import Definition
-from ._channel import Channel
 from ._child_wire import Begin, Done, Link, QueueOutline, Ready, Setup, Stop
 from ._client import Client
 from ._delivery import Delivery
@@ -218,12 +217,12 @@ class ProcessWorker(Worker):
 
     def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
         reason = attempt.job._stopping
-        rest_s = self._grace_after_warning_s(feed)
+        rest_s = self._grace_after_warning_s(attempt)
         when = f" in {rest_s:g} s" if rest_s else ""
         log.warning("%s ignores its stop (%s), so its process is killed%s", attempt, reason, when)
         self.loop.call_later(rest_s, attempt.interrupt)
 
-    def _grace_s(self, channel: Channel) -> float:
+    def _grace_s(self, delivery: Delivery) -> float:
         stated = self._limits.stop_timeout
         return _worker.STOP_GRACE_S if stated is None else stated
 

@@ -53,10 +53,10 @@ class Session:
         self._queues = [channel.queue.name for channel in channels]
         self._stream_ms = stream_ms()
 
-    def order(self, grace_s: Callable[[Channel], float]) -> SessionOrder:
+    def order(self) -> SessionOrder:
         return SessionOrder(
             name=self.name,
-            grace_s={channel.queue.name: grace_s(channel) for channel in self._channels},
+            queues=self._queues,
             endpoint=self.transport.endpoint,
             concurrency=self._concurrency,
             stream_ms=self._stream_ms,
@@ -100,14 +100,10 @@ class Keeper:
     """The worker's side of the one process that holds all its sessions."""
 
     def __init__(
-        self,
-        sessions: list[Session],
-        board: Board | None,
-        grace_s: Callable[[Channel], float],
-        blocked_s: float | None,
+        self, sessions: list[Session], board: Board | None, blocked_s: float | None
     ) -> None:
         self._sessions = {session.name: session for session in sessions}
-        self._board, self._grace_s, self._blocked_s = board, grace_s, blocked_s
+        self._board, self._blocked_s = board, blocked_s
 
     async def hold(self, on_event: Callable[[Event], None]) -> None:
         """Keeps the sessions open until it is cancelled."""
@@ -126,7 +122,7 @@ class Keeper:
         # Unlike its arguments, a process's input hides the secret key from other users.
         order = KeeperOrder(
             parent=os.getpid(),
-            sessions=[session.order(self._grace_s) for session in self._sessions.values()],
+            sessions=[session.order() for session in self._sessions.values()],
             board=self._board.descriptor if self._board else None,
             board_size=self._board.size if self._board else 0,
             socket_pair=pair,

@@ -10,7 +10,6 @@ from typing import Any, cast
 
 from ._attempt import Attempt, Outcome
 from ._board import TOLD, Board
-from ._channel import Channel
 from ._delivery import Delivery
 from ._errors import Error, Rejected
 from ._feed import RECEIVE_JOBS, Feed, Receiver
@@ -125,7 +124,7 @@ class Worker:
         for feed in self._feeds:
             await feed.channel.repeat(feed.channel.declare, patience)
         blocked_s = STOP_GRACE_S if self._limits.owns_process else None
-        keeper = Keeper(self._sessions, self._board, self._grace_s, blocked_s)
+        keeper = Keeper(self._sessions, self._board, blocked_s)
         self._spawn(keeper.hold(self._on_event))
         for session in self._sessions:
             await session.ready.wait()
@@ -167,7 +166,8 @@ class Worker:
     def _admit(self, feed: Feed, message: Message) -> Attempt:
         attempt = self._create_attempt(Delivery(feed.channel, message))
         if self._board:
-            attempt.delivery.cell = self._board.occupy(feed.session.name, message.delivery)
+            grace_s = self._grace_s(attempt.delivery)
+            attempt.delivery.cell = self._board.occupy(feed.session.name, message.delivery, grace_s)
         key = feed.session.name, message.delivery
         self._attempts[key], self._feed_of[key] = attempt, feed
         attempt.job._stopping = self._early_stops.pop(key, None)
@@ -238,7 +238,7 @@ class Worker:
                 cell.board.mark(cell.index, TOLD)
             attempt.stop(reason)
             feed = self._feed_of[key]
-            delay_s = min(STOP_GRACE_S, self._grace_s(feed.channel))
+            delay_s = min(STOP_GRACE_S, self._grace_s(attempt.delivery))
             self.loop.call_later(delay_s, self._check_stopped, feed, attempt)
         else:
             # After a job has blocked the interpreter, a stop can overtake its delivery.
@@ -270,19 +270,19 @@ class Worker:
             self._on_hung(feed, attempt)
             self._end_if_drained()
 
-    def _grace_s(self, channel: Channel) -> float:
+    def _grace_s(self, delivery: Delivery) -> float:
         """Returns the time from a job's stop to its interrupt.
 
         Many sound functions never look at their stop. They may still succeed late, or clean up.
         """
         stated = self._limits.stop_timeout
-        return max(channel.job_timeout_s(), STOP_GRACE_S) if stated is None else stated
+        return max(delivery.job_timeout_s(), STOP_GRACE_S) if stated is None else stated
 
-    def _grace_after_warning_s(self, feed: Feed) -> float:
-        return max(self._grace_s(feed.channel) - STOP_GRACE_S, 0)
+    def _grace_after_warning_s(self, attempt: Attempt) -> float:
+        return max(self._grace_s(attempt.delivery) - STOP_GRACE_S, 0)
 
     def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
-        rest_s = self._grace_after_warning_s(feed)
+        rest_s = self._grace_after_warning_s(attempt)
         log.warning(
             "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
             "it is interrupted %s",

@@ -22,8 +22,6 @@ export interface SessionTerms {
     pingMs?: number;
   };
   close: { method: "POST" | "DELETE"; path: string; body: object };
-  /** For each queue, the time that a stopped job has to end. */
-  graceMs: Map<string, number>;
 }
 
 export interface Stop {

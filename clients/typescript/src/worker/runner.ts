@@ -22,7 +22,7 @@ export interface Runner {
   /** Resolves when it can run a job. */
   start(): Promise<void>;
   /** Returns `undefined` if it has lost the room for the job since the job was requested. */
-  accept(source: Source, message: wire.Received): Attempt | undefined;
+  accept(source: Source, message: wire.Received, graceMs: number): Attempt | undefined;
   /** Announces that no further job will come. */
   drain?(): void;
   close(): Promise<void>;
@@ -46,9 +46,9 @@ export class LocalRunner implements Runner {
     for (const { definitions } of this.sources) await definitions.starts.run();
   }
 
-  accept(source: Source, message: wire.Received): Attempt {
+  accept(source: Source, message: wire.Received, graceMs: number): Attempt {
     const delivery = new Delivery(source, message);
-    const slot = this.#slots.occupy(message.delivery ?? "");
+    const slot = this.#slots.occupy(message.delivery ?? "", graceMs);
     return {
       run: () => delivery.run(),
       release: () => this.#slots.free(slot),

@@ -34,8 +34,6 @@ export function bySession(sources: readonly Source[]): Source[][] {
 export interface SessionOptions {
   name: string;
   concurrency: number;
-  /** Returns the time that a stopped job has to end. */
-  graceMs: (queue: RemoteQueue) => number;
   onEvent: (event: SessionEvent) => void;
 }
 
@@ -51,7 +49,7 @@ export class Session {
   readonly #hold: Hold;
 
   constructor(keeper: Keeper, sources: readonly Source[], options: SessionOptions) {
-    const { name, concurrency, graceMs, onEvent } = options;
+    const { name, concurrency, onEvent } = options;
     this.sources = new Map(sources.map((source) => [source.queue.name, source]));
     this.first = (sources[0] as Source).queue;
     this.#name = name;
@@ -66,7 +64,6 @@ export class Session {
       path,
       body: { session: name, queues, concurrency, handles: true, forMs: streamMs(), pingMs },
       close: this.#close,
-      graceMs: new Map(sources.map(({ queue }) => [queue.name, graceMs(queue)])),
     };
     this.#hold = keeper.hold(terms, onEvent);
   }

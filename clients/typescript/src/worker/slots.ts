@@ -3,20 +3,24 @@
 
 export class Slots {
   readonly #marks: Int32Array;
+  readonly #gracesMs: Int32Array;
   readonly #freed: number[] = [];
   #unused = 0;
 
   constructor(readonly memory: SharedArrayBuffer) {
-    this.#marks = new Int32Array(memory);
+    const numbers = new Int32Array(memory);
+    this.#marks = numbers.subarray(0, numbers.length / 2);
+    this.#gracesMs = numbers.subarray(numbers.length / 2);
   }
 
   static withRoomFor(jobs: number): Slots {
-    return new Slots(new SharedArrayBuffer(jobs * Int32Array.BYTES_PER_ELEMENT));
+    return new Slots(new SharedArrayBuffer(2 * jobs * Int32Array.BYTES_PER_ELEMENT));
   }
 
   /** Returns the index for `free`. */
-  occupy(delivery: string): number {
+  occupy(delivery: string, graceMs: number): number {
     const index = this.#freed.pop() ?? this.#unused++;
+    this.#gracesMs[index] = graceMs;
     this.#marks[index] = markOf(delivery);
     return index;
   }
@@ -26,9 +30,11 @@ export class Slots {
     this.#freed.push(index);
   }
 
-  /** Returns the marks of the running jobs. */
-  marks(): number[] {
-    return [...this.#marks].filter((mark) => mark !== 0);
+  /** Returns the mark of each running job, with the time that it has to end after a stop. */
+  jobs(): [mark: number, graceMs: number][] {
+    return [...this.#marks].flatMap((mark, index) =>
+      mark === 0 ? [] : [[mark, this.#gracesMs[index] ?? 0]],
+    );
   }
 }
 

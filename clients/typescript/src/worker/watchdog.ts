@@ -15,8 +15,7 @@ const PROBE_MS = 1000;
 export interface StoppedJob {
   stop: Stop;
   target: Target;
-  /** From this time on, the job has no right to its slot. */
-  overdueAt: number;
+  stoppedAt: number;
 }
 
 export class Watchdog {
@@ -31,11 +30,10 @@ export class Watchdog {
     private readonly onStuck: (job: StoppedJob, isCulprit: boolean) => Promise<void>,
   ) {}
 
-  noteStop(stop: Stop, { target, graceMs }: SessionTerms): void {
+  noteStop(stop: Stop, { target }: SessionTerms): void {
     const mark = markOf(stop.delivery);
     if (this.#stopped.has(mark)) return;
-    const overdueAt = performance.now() + (graceMs.get(stop.topic) ?? 0);
-    this.#stopped.set(mark, { stop, target, overdueAt });
+    this.#stopped.set(mark, { stop, target, stoppedAt: performance.now() });
     if (!this.#isWatching) void this.#watch();
   }
 
@@ -45,11 +43,12 @@ export class Watchdog {
     let silentLooks = 0;
     let pongs = -1;
     for (; this.#stopped.size > 0; await pause(LOOK_MS)) {
-      const running = new Set([...this.slots.values()].flatMap((slots) => slots.marks()));
+      const running = new Map([...this.slots.values()].flatMap((slots) => slots.jobs()));
       const overdue = new Map<number, StoppedJob>();
       for (const [mark, job] of this.#stopped) {
-        if (!running.has(mark)) this.#stopped.delete(mark);
-        else if (job.overdueAt <= performance.now()) overdue.set(mark, job);
+        const graceMs = running.get(mark);
+        if (graceMs === undefined) this.#stopped.delete(mark);
+        else if (job.stoppedAt + graceMs <= performance.now()) overdue.set(mark, job);
       }
       if (pongs !== Atomics.load(this.data.pongs, 0)) {
         pongs = Atomics.load(this.data.pongs, 0);

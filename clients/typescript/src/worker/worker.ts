@@ -24,6 +24,7 @@ const REPORT_WAIT_MS = 1000;
 const STOP_BEFORE_END_MS = 15_000;
 const REFRESH_INTERVAL_MS = 300_000;
 const IDLE_WAIT_MS_MIN = 100;
+const JOB_TIMEOUT_PROPERTY = "WAYBILL_JOB_TIMEOUT_MS";
 const RELEASE: Outcome = ["nack", { count: false, delayMs: 0 }];
 
 /** A job that counts towards the concurrency. */
@@ -32,6 +33,8 @@ interface RunningJob {
   source: Source;
   message: wire.Received;
   attempt: Attempt | undefined;
+  /** The time that it has to end after a stop. */
+  graceMs: number;
   /** Set from the job's first stop on. */
   timer?: NodeJS.Timeout;
 }
@@ -161,7 +164,6 @@ export class Worker {
     const session: Session = new Session(keeper, sources, {
       name: this.#groups.length === 1 ? this.#name : `${this.#name}.${index}`,
       concurrency: this.config.concurrency,
-      graceMs: (queue) => this.#graceMs(queue),
       onEvent: (event) => this.#onEvent(session, event),
     });
     this.#sessions.push(session);
@@ -205,15 +207,17 @@ export class Worker {
   }
 
   /** Many sound handlers never read their signal. They may still succeed late, or clean up. */
-  #graceMs(queue: RemoteQueue): number {
+  #graceMs(queue: RemoteQueue, { properties }: wire.Received): number {
     const { stopTimeoutMs, children } = this.config;
-    const usualMs = children ? CLEANUP_MS : Math.max(queue.jobTimeoutMs, CLEANUP_MS);
+    const ownMs = Number(properties[JOB_TIMEOUT_PROPERTY]);
+    const timeoutMs = Math.min(ownMs > 0 ? ownMs : Infinity, queue.jobTimeoutMs);
+    const usualMs = children ? CLEANUP_MS : Math.max(timeoutMs, CLEANUP_MS);
     return Math.min(stopTimeoutMs ?? usualMs, TIMER_MS_MAX);
   }
 
   #stop(job: RunningJob, reason: Stopped["reason"]): void {
     job.attempt?.stop(reason);
-    const delayMs = Math.min(this.#graceMs(job.source.queue), CLEANUP_MS);
+    const delayMs = Math.min(job.graceMs, CLEANUP_MS);
     job.timer ??= setTimeout(() => this.#onIgnoredStop(job, reason), delayMs);
   }
 
@@ -221,7 +225,7 @@ export class Worker {
     const { source, message, attempt } = job;
     const { connection } = source.queue;
     const problem = `job ${message.messageId} ignores its stop (${reason})`;
-    const restMs = Math.max(this.#graceMs(source.queue) - CLEANUP_MS, 0);
+    const restMs = Math.max(job.graceMs - CLEANUP_MS, 0);
     this.#hung.add(job);
     if (attempt?.kill) {
       const when = restMs > 0 ? ` in ${restMs / 1000} s` : "";
@@ -303,9 +307,11 @@ export class Worker {
 
   async #process(session: Session, message: wire.Received): Promise<void> {
     const source = session.sources.get(message.topic) as Source;
+    const graceMs = this.#graceMs(source.queue, message);
     // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
-    const attempt = this.#state === "working" ? this.#runner?.accept(source, message) : undefined;
-    const job: RunningJob = { session, source, message, attempt, timer: undefined };
+    const attempt =
+      this.#state === "working" ? this.#runner?.accept(source, message, graceMs) : undefined;
+    const job: RunningJob = { session, source, message, attempt, graceMs, timer: undefined };
     this.#running.add(job);
     if (attempt) this.#begunJobs++;
     try {
