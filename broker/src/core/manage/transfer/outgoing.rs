@@ -54,7 +54,7 @@ struct Transfer<'a> {
     targets: &'a [String],
     /// The error of each target that gets no further shipment in this request.
     failures: BTreeMap<&'a str, String>,
-    /// The targets that let a job's delay go on.
+    /// The targets that let a job's delay go on. Only those know joins.
     taking_rests: BTreeSet<&'a str>,
     until: Instant,
     moved: usize,
@@ -310,7 +310,12 @@ impl<'a> Transfer<'a> {
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             if leases.is_empty() && changes.is_empty() {
-                let parents = manager.state.waiting_parents(group_topic, &ledger);
+                // An older target would refuse the join, and the lease would have ended the wait.
+                let parents = if self.taking_rests.contains(target) {
+                    manager.state.waiting_parents(group_topic, &ledger)
+                } else {
+                    Vec::new()
+                };
                 let parents = parents.iter().filter(|job| job.0 == queue).map(|job| job.1);
                 let parents = Vec::from_iter(parents.take(args.scan_max));
                 ledger.reserve_for_transfer(
