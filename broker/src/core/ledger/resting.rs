@@ -17,10 +17,12 @@ const ROWS_MAX: usize = 4_096;
 
 impl Ledger {
     /// Returns up to `max` rows with a long delay that may move now, in the order of their offsets.
+    ///
+    /// `end` is the queue's end in the log. The ledger knows only that of its last scan.
     pub(in crate::core) fn resting_rows(
         &self,
         now_ms: i64,
-        queue: u32,
+        (queue, end): (u32, u64),
         transfer_holder: u32,
         max: usize,
     ) -> Vec<(u64, Lease)> {
@@ -32,7 +34,9 @@ impl Ledger {
         let mut rows: Vec<_> = rows
             .filter(|(_, lease)| matches!(lease.state, LeaseState::Released(_)))
             .take(ROWS_MAX)
-            .filter(|(offset, lease)| keeps_order(queue, *offset, lease, transfer_holder))
+            .filter(|(offset, lease)| {
+                keeps_order(now_ms, (queue, end), (*offset, lease), transfer_holder)
+            })
             .take(max)
             .collect();
         rows.sort_unstable_by_key(|(offset, _)| *offset);
@@ -114,7 +118,12 @@ fn in_order(
 }
 
 /// Returns whether no worker of this broker can get a job's successor once the job has moved.
-fn keeps_order(queue: &Queue, offset: u64, lease: &Lease, transfer_holder: u32) -> bool {
+fn keeps_order(
+    now_ms: i64,
+    (queue, end): (&Queue, u64),
+    (offset, lease): (u64, &Lease),
+    transfer_holder: u32,
+) -> bool {
     let Some((order, group)) = queue.order().zip(lease.order_group) else {
         return queue.order().is_none();
     };
@@ -122,8 +131,14 @@ fn keeps_order(queue: &Queue, offset: u64, lease: &Lease, transfer_holder: u32) 
         return false;
     }
     if order.rows(group) == 1 {
-        return queue.progress.next >= queue.end && queue.lanes.messages == 0;
+        return queue.progress.next >= end && queue.lanes.messages == 0;
+    }
+    // A worker has put off a whole batch. No transfer leases such a successor.
+    let successor = order.offsets(group).nth(1).and_then(|offset| queue.get(offset));
+    if successor.is_some_and(|row| row.is_released() && row.is_live(now_ms + LEFT_MS_MIN)) {
+        return true;
     }
     let mut rows = order.offsets(group).filter_map(|offset| queue.get(offset));
-    rows.any(|row| row.holder == transfer_holder && row.is_live(queue.clock_ms()))
+    // Before the first transfer its holder is 0, like that of a job that has moved here.
+    transfer_holder != 0 && rows.any(|row| row.holder == transfer_holder && row.is_live(now_ms))
 }

@@ -6,6 +6,7 @@ use waybill_protocol::message::properties::SHARDING_KEY;
 
 use super::job_queue::{create, delay_ms, end_next, job_queue, next, record};
 use super::*;
+use crate::jobs::reports;
 use crate::transfer::Pair;
 
 const YEAR: i64 = 366 * 24 * HOUR;
@@ -88,6 +89,23 @@ async fn the_later_jobs_of_an_order_key_wait_for_one_that_has_moved() {
     assert_eq!(order.len(), 4);
     order.retain(|id| id != "b1");
     assert_eq!(order, ["a1", "a2", "a3"]);
+}
+
+#[tokio::test]
+async fn the_snoozed_batch_of_an_order_key_moves_at_once() {
+    let pair = pair(json!({ "ordered": true })).await;
+    for id in ["a1", "a2"] {
+        send_in_order(&pair.source, id, "a").await;
+    }
+    let batch = pair.source.pop("t", "t", 2, HOUR).await;
+    assert_eq!(batch.len(), 2);
+    let mut request = reports([(&batch[0], SNOOZE.into()), (&batch[1], SNOOZE.into())]);
+    request.ext.set("consumerGroup", "t");
+    pair.source.ok(request).await;
+    assert_eq!((pair.transfer().await, pair.is_drained()), (2, true));
+    assert!(next(&pair.target).await.is_none());
+    pair.target.clock.advance(YEAR + MINUTE);
+    assert_eq!(pair.target.drain_in_order("t", "t").await, ["a1", "a2"]);
 }
 
 #[tokio::test]

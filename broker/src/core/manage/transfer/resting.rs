@@ -66,7 +66,8 @@ impl Manager {
                 let max = self.shipment_messages_max();
                 // A parent must run at the target, where it begins to wait for its children anew.
                 let parents = BTreeSet::from_iter(state.waiting_parents(of, &ledger));
-                let mut resting = ledger.resting_rows(now_ms, queue, holder, max);
+                let (_, end) = source.bounds(queue);
+                let mut resting = ledger.resting_rows(now_ms, (queue, end), holder, max);
                 resting.retain(|(offset, _)| !parents.contains(&(queue, *offset)));
                 for (offset, lease) in resting {
                     if source.examine(queue, offset) == Verdict::Stop {
