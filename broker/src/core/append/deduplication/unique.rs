@@ -158,7 +158,9 @@ fn has_begun(message: &StoredMessage, row: &Lease, note: &JobNote) -> bool {
         LeaseState::Transferring | LeaseState::Released(ReleaseCause::Undelivered)
     );
     let is_new = row.is_deferred() || (is_unreceived && row.pop_time_ms == row.first_pop_ms);
-    !is_new || note.is_transferred || properties::get(&message.properties, CHECKPOINT).is_some()
+    // After a refund, or a clean stop and a restart, only the note tells of the first delivery.
+    let has_past = note.is_transferred || note.checkpoint.is_some() || !note.history.is_empty();
+    !is_new || has_past || properties::get(&message.properties, CHECKPOINT).is_some()
 }
 
 fn only_group(message: &StoredMessage) -> Option<&str> {
