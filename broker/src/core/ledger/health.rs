@@ -59,6 +59,8 @@ struct Streak {
     longest_gap_ms: i64,
     /// The deliveries that it got in place of a pause, oldest first.
     on_credit: VecDeque<DeliveryRef>,
+    /// Whether it has failed a job that asked for no retries. No refund brings such a job back.
+    has_ended_job: bool,
 }
 
 impl Streak {
@@ -72,6 +74,7 @@ impl Streak {
         let patience_ms = (2 * self.longest_gap_ms).clamp(STANDSTILL_MS, STANDSTILL_MS_MAX);
         self.refused_ms.is_some_and(|refused_ms| now_ms - refused_ms >= patience_ms)
             && self.on_credit.len() < CREDIT_MAX
+            && !self.has_ended_job
     }
 }
 
@@ -122,6 +125,7 @@ impl Streaks {
         }
         let first = Streak { began_ms: lease.pop_time_ms, ..Streak::default() };
         let streak = self.0.entry(lease.holder).or_insert(first);
+        streak.has_ended_job |= lease.own_attempts == 1;
         if is_first_attempt && streak.stands_still(now_ms) {
             // Or a dozen bad jobs would hold up every retry for the longest pause.
             streak.failed_trials = streak.failed_trials.max(1);

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use waybill_protocol::job::{JobOutcome, JobState};
+use waybill_protocol::remoting::PopMessageRequestHeader;
 use waybill_protocol::remoting::codes::response;
 
 use super::job_queue::{delay_ms, end_next, job_queue, next, record};
 use super::*;
+use crate::jobs::reports;
 
 const RETRY: JobOutcome = JobOutcome::Retry { delay_ms: None };
 
@@ -85,6 +87,34 @@ async fn the_nack_of_a_rocketmq_client_gets_the_own_backoff_and_the_jitter() {
     assert_eq!([delay_ms(&rig, "own").await, delay_ms(&rig, "chosen").await], [7_000, 60_000]);
     assert!(delays.len() > 15, "{delays:?}");
     assert!(delays.iter().all(|ms| (80_000..=100_000).contains(ms)), "{delays:?}");
+}
+
+async fn receive(rig: &Rig, client: &str) -> Option<Got> {
+    let client_id = Some(client.into());
+    let pop = PopMessageRequestHeader { client_id, ..rig.pop_command("t", "t", 1, HOUR) };
+    let answer = rig.pop_raw(pop).await;
+    if answer.code == response::POLLING_TIMEOUT { None } else { rig.got(&answer).pop() }
+}
+
+#[tokio::test]
+async fn a_broken_worker_keeps_to_its_pauses_among_jobs_without_retries() {
+    let rig = job_queue(json!({})).await;
+    for number in 0..40 {
+        send(&rig, &number.to_string(), &[("WAYBILL_RETRIES", "0")]).await;
+    }
+    receive(&rig, "sound").await.unwrap();
+    let mut failed = 0;
+    for _step in 0..100 {
+        let job = receive(&rig, "broken").await;
+        rig.clock.advance(100);
+        if let Some(job) = job {
+            let mut request = reports([(&job, RETRY.into())]);
+            request.ext.set("consumerGroup", "t");
+            rig.ok(request).await;
+            failed += 1;
+        }
+    }
+    assert!((5..15).contains(&failed), "{failed}");
 }
 
 /// Lets time pass, and returns whether the job still runs.
