@@ -312,6 +312,9 @@ impl Messaging {
             {
                 let slots = self.messages.slots().setting(&caller.client_id, group);
                 let unknown = SubscriptionGroupConfig::default();
+                // This may be a job queue, whose jobs can have more retries than the consumer knows.
+                let max_attempts = if group == topic { i32::MAX } else { rules.max_attempts };
+                let rules = GroupRules { max_attempts, ..rules };
                 Ok((ReceiveTerms::new(lease, client, &unknown, slots, &config), rules))
             }
             (Err(error), _) => {
