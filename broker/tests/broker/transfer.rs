@@ -121,6 +121,26 @@ impl Pair {
         Self { source: self.source.reopen(), ..self }
     }
 
+    /// Returns the source's answers to requests that come after the target has stored a shipment.
+    /// The transfer is then abandoned.
+    pub(crate) async fn during_a_shipment(&self, requests: Vec<Command>) -> Vec<Command> {
+        self.set_read_only(true);
+        *self.fault.lock() = Fault::Unanswered;
+        // Unless it is polled, the transfer does not notice that its connection has closed.
+        let mut transfer = Box::pin(self.source.call(self.request()));
+        tokio::select! {
+            biased;
+            () = self.unanswered.notified() => {}
+            answer = &mut transfer => panic!("no shipment: {answer:?}"),
+        }
+        let mut answers = Vec::new();
+        for request in requests {
+            answers.push(self.source.call(request).await);
+        }
+        *self.fault.lock() = Fault::None;
+        answers
+    }
+
     async fn group(&self, name: &str, is_ordered: bool, retries: i32) {
         let group = SubscriptionGroupConfig {
             group_name: name.into(),

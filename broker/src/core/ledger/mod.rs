@@ -99,6 +99,8 @@ pub struct Ledger {
     has_expired: bool,
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
     groupless: Vec<(u32, u64)>,
+    /// The rows whose copies are on their way to another broker.
+    leaving: Vec<DeliveryRef>,
     reserved_holder: Option<ReservedHolder>,
     completions: Completions,
     shares: Option<Box<Shares>>,
@@ -118,6 +120,7 @@ impl Ledger {
             is_popped: false,
             has_expired: false,
             groupless,
+            leaving: Vec::new(),
             reserved_holder: None,
             completions: Completions::default(),
             shares: None,
@@ -217,6 +220,9 @@ impl Ledger {
         observe: impl FnOnce(&Lease),
     ) -> AckOutcome {
         let now = self.tick(now_ms);
+        if self.is_leaving(lease.queue, lease.offset) {
+            return AckOutcome::Stale;
+        }
         let Some(queue) = self.queues.get_mut(&lease.queue) else { return AckOutcome::Unknown };
         queue.advance(now);
         let found = match find(queue, lease) {
@@ -286,6 +292,9 @@ impl Ledger {
     ) -> ChangeOutcome {
         let now = self.tick(now_ms);
         let DeliveryRef { queue: id, offset, .. } = args.lease;
+        if self.is_leaving(id, offset) {
+            return ChangeOutcome::Stale;
+        }
         let Some(queue) = self.queues.get_mut(&id) else { return ChangeOutcome::Unknown };
         queue.advance(now);
         let before = match find(queue, args.lease) {

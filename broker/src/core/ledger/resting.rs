@@ -1,8 +1,9 @@
 //! Jobs that change brokers during a snooze or a retry's delay, which may last a year.
 //!
-//! Such a job is not leased for its transfer, so an interruption leaves its delay as it was. Its
-//! copy gets a released row at once. A row can neither lie beyond unread messages nor inside a
-//! lane, so the backlog of the copy's queue first becomes deferred rows.
+//! Such a job is not leased for its transfer, so an interruption leaves its delay as it was. It is
+//! only marked as [leaving](Ledger::is_leaving). Its copy gets a released row at once. A row can
+//! neither lie beyond unread messages nor inside a lane, so the backlog of the copy's queue first
+//! becomes deferred rows.
 
 use super::Ledger;
 use super::lease::Rest;

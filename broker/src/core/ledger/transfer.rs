@@ -1,6 +1,7 @@
 //! Leases a group's unfinished messages for their transfer to another broker.
 //!
 //! - Messages are leased in offset order, and the lease counts as no attempt.
+//! - While its copy is on the way, a row is *leaving*, and accepts neither an ack nor a change.
 //! - A live row stays with its holder, and so does a queue that a pull consumer has claimed.
 //! - In ordered consumption, the rest of a live row's message group stays as well. Its first
 //!   message is leased but not returned. Otherwise a consumer would always get it first, and a busy
@@ -74,6 +75,20 @@ struct TransferScan<'a> {
 }
 
 impl Ledger {
+    /// Names the rows of the one shipment that is on its way, in place of the earlier ones.
+    pub(in crate::core) fn set_leaving(&mut self, rows: &[DeliveryRef]) {
+        self.leaving = rows.to_vec();
+    }
+
+    /// Returns whether another broker may have a job's copy, which no change here would reach.
+    #[inline]
+    pub(in crate::core) fn is_leaving(&self, queue: u32, offset: u64) -> bool {
+        !self.leaving.is_empty()
+            && self.get(queue, offset).is_some_and(|row| {
+                self.leaving.contains(&DeliveryRef { queue, offset, pop_time_ms: row.pop_time_ms })
+            })
+    }
+
     /// Returns the messages to transfer. The caller acknowledges or releases them.
     pub(in crate::core) fn lease_for_transfer(
         &mut self,

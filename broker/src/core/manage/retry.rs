@@ -89,6 +89,10 @@ impl Manager {
         self.state.store.admit(Admit::State)?;
         let mut settlement = {
             let Some(ledger) = of.open_ledger() else { return Ok(0) };
+            if jobs.iter().any(|job| ledger.is_leaving(job.0, job.1)) {
+                let reason = "a job is moving to another broker just now; retry it again";
+                return Err(BrokerError::Busy(reason.into()));
+            }
             let now_ms = self.state.now();
             let mut changes = Vec::new();
             for &(queue, offset) in jobs {

@@ -97,6 +97,12 @@ impl Settler {
         self.state.store.admit(if copies { Admit::Append } else { Admit::State })?;
         let mut settlement = {
             let Some(ledger) = of.open_ledger() else { return Ok(0) };
+            if end == ForcedEnd::Cancel
+                && jobs.iter().any(|(job, _)| ledger.is_leaving(job.0, job.1))
+            {
+                let reason = "a job is moving to another broker just now; cancel it again";
+                return Err(BrokerError::Busy(reason.into()));
+            }
             let outcomes = jobs.iter().map(|(job, message)| Outcome::Force {
                 job: *job,
                 message: message.as_ref(),

@@ -203,6 +203,7 @@ impl Edit<'_> {
         let is_running = lease.is_some_and(|lease| lease.is_leased(now_ms));
         if !settler.state.is_unfinished(of, self.ledger, queue, offset)
             || (is_running && end != ForcedEnd::Cancel)
+            || self.ledger.is_leaving(queue, offset)
         {
             return Effect::AlreadyDone;
         }

@@ -3,6 +3,8 @@
 use serde_json::json;
 use waybill_protocol::job::{CHECKPOINT, JobOutcome, JobState, Progress, Report};
 use waybill_protocol::message::properties::SHARDING_KEY;
+use waybill_protocol::remoting::JobSelection;
+use waybill_protocol::remoting::codes::response;
 
 use super::job_queue::{create, delay_ms, end_next, job_queue, next, record};
 use super::*;
@@ -118,4 +120,41 @@ async fn an_interrupted_transfer_ends_no_delay() {
         rig.clock.advance(YEAR - HOUR);
         assert!(next(rig).await.is_none());
     }
+}
+
+fn about_t(code: i32, fields: &[(&str, &str)]) -> Command {
+    let mut request = crate::jobs::command(code, fields);
+    request.ext.set("consumerGroup", "t");
+    request
+}
+
+#[tokio::test]
+async fn a_cancel_is_refused_while_it_would_miss_the_copy() {
+    for is_snoozed in [true, false] {
+        let pair = pair(json!({})).await;
+        send(&pair.source, "a", &[]).await;
+        if is_snoozed {
+            end_next(&pair.source, SNOOZE).await;
+        }
+        let request = about_t(own::CANCEL_MESSAGE, &[("messageId", "a")]);
+        let answers = pair.during_a_shipment(vec![request.clone()]).await;
+        assert_eq!(answers[0].code, response::SYSTEM_BUSY, "{is_snoozed}");
+        // A sidecar cancels a job on each broker that has it.
+        for rig in [&pair.source, &pair.target] {
+            rig.ok(request.clone()).await;
+            rig.clock.advance(YEAR + MINUTE);
+            assert!(next(rig).await.is_none());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_retry_is_refused_while_it_would_miss_the_copy() {
+    let pair = pair(json!({})).await;
+    send(&pair.source, "a", &[]).await;
+    end_next(&pair.source, RETRY).await;
+    let request = about_t(own::RETRY_JOBS, &[]).with_json(&JobSelection::default());
+    let answers = pair.during_a_shipment(vec![request]).await;
+    assert_eq!(answers[0].code, response::SYSTEM_BUSY);
+    assert_eq!(delay_ms(&pair.source, "a").await, YEAR);
 }

@@ -10,6 +10,7 @@
 //! # Rules
 //! - A message ends here only after the other broker has committed it. An interruption in between
 //!   repeats one [`Shipment`], and loses nothing.
+//! - A job can be neither cancelled nor retried during its shipment, as that would miss the copy.
 //! - Each group gets its own copies of the messages that it has not finished. Delayed messages, and
 //!   those of topics that no group reads, are for all groups.
 //! - Results that all their readers have finished move as records, which no group receives.
@@ -34,6 +35,7 @@ use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub(crate) use self::joins::JoinShipment;
 use crate::core::ledger::Rest;
+use crate::core::state::group_topic::GroupTopic;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;
@@ -44,6 +46,15 @@ pub(crate) const TRANSFER_HOLDER: &str = "waybill-transfer";
 /// The field of a response to STORE_TRANSFERRED that says that the broker has taken a shipment with
 /// rests, or after an empty request that it knows them. An older one would end those delays.
 pub(crate) const TAKES_RESTS: &str = "takesRests";
+
+/// Frees the leaving rows of a ledger, however their shipment ends. Its drop locks the ledger.
+struct Departure<'a>(&'a GroupTopic);
+
+impl Drop for Departure<'_> {
+    fn drop(&mut self) {
+        self.0.ledger.lock().ledger.set_leaving(&[]);
+    }
+}
 
 /// The destination of a shipment. A missing topic or group is created with these settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use waybill_protocol::names::{DLQ_PREFIX, is_system_topic};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, response};
 
-use super::{Destination, JoinShipment, Shipment, TAKES_RESTS, TRANSFER_HOLDER};
+use super::{Departure, Destination, JoinShipment, Shipment, TAKES_RESTS, TRANSFER_HOLDER};
 use crate::core::append::delay::deliver::readable;
 use crate::core::ends::Job;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
@@ -115,7 +115,8 @@ impl Manager {
         has_arrived: bool,
     ) -> Result<(), StoreError> {
         let mut settlement = {
-            let Some(ledger) = group_topic.open_ledger() else { return Ok(()) };
+            let Some(mut ledger) = group_topic.open_ledger() else { return Ok(()) };
+            ledger.set_leaving(&[]);
             let outcomes = leases.iter().map(|&lease| {
                 if has_arrived {
                     Outcome::Transferred(lease)
@@ -296,6 +297,7 @@ impl<'a> Transfer<'a> {
         }
         let (all, bytes_max) = (Filter::All, manager.shipment_bytes_max());
         let mut source = LogCandidates::of_topic(&manager.state, topic.id, name, &all, bytes_max);
+        let _departure = Departure(group_topic);
         let (leases, notes, commit) = {
             let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
@@ -309,6 +311,7 @@ impl<'a> Transfer<'a> {
                 max_attempts: max_attempts(&group),
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
+            ledger.set_leaving(&leases);
             if leases.is_empty() && changes.is_empty() {
                 // An older target would refuse the join, and the lease would have ended the wait.
                 let parents = if self.taking_rests.contains(target) {
@@ -377,15 +380,16 @@ impl<'a> Transfer<'a> {
             && self.taking_rests.contains(target)
         {
             manager.state.store.admit(Admit::State)?;
+            let _departure = Departure(of);
             let (shipment, rows) = manager.resting_shipment((topic, &group), of, queue).await?;
-            let jobs = rows.iter().map(|(offset, _)| Some((queue, *offset))).collect();
+            let jobs = rows.iter().map(|row| Some((queue, row.offset))).collect();
             if rows.is_empty()
                 || !self.ship_joins(target, of, jobs, &shipment.messages).await?
                 || !self.ship(target, shipment).await
             {
                 break;
             }
-            manager.end_resting(of, queue, rows).await?;
+            manager.end_transfer_leases(of, &rows, true).await?;
             has_moved = true;
         }
         Ok(has_moved)

@@ -7,9 +7,8 @@ use waybill_store::{Batch, Commit, QueueKey};
 
 use super::{Destination, Shipment, TRANSFER_HOLDER};
 use crate::core::append::send::{EncodedMessage, check_queue};
-use crate::core::ledger::{DeliveryRef, Lease, MessageReader as _, Rest, Verdict};
+use crate::core::ledger::{DeliveryRef, MessageReader as _, Rest, Verdict};
 use crate::core::manage::Manager;
-use crate::core::settle::outcome::Outcome;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
@@ -45,13 +44,13 @@ enum Placement {
 }
 
 impl Manager {
-    /// Returns the next resting jobs of a queue, and the row of each.
+    /// Returns the next resting jobs of a queue, and the row of each, which is then leaving.
     pub(super) async fn resting_shipment(
         &self,
         (topic, group): (&TopicInfo, &GroupInfo),
         of: &GroupTopic,
         queue: u32,
-    ) -> Result<(Shipment, Vec<(u64, Lease)>), BrokerError> {
+    ) -> Result<(Shipment, Vec<DeliveryRef>), BrokerError> {
         let state = &*self.state;
         let mut destination = Destination::new(topic, queue, Some(group));
         let mut messages = Vec::new();
@@ -60,7 +59,7 @@ impl Manager {
             let bytes_max = self.shipment_bytes_max();
             let mut source =
                 LogCandidates::of_topic(state, topic.id, &of.group_name, &Filter::All, bytes_max);
-            if let Some(ledger) = of.open_ledger() {
+            if let Some(mut ledger) = of.open_ledger() {
                 let now_ms = state.now();
                 let holder = state.holders.find(Some(TRANSFER_HOLDER));
                 let max = self.shipment_messages_max();
@@ -78,33 +77,14 @@ impl Manager {
                     messages.push((None, with_facts(payload, note.checkpoint.as_deref(), None)));
                     destination.notes.insert(rows.len(), note);
                     destination.rests.push(Rest::of(&lease, now_ms));
-                    rows.push((offset, lease));
+                    rows.push(DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms });
                 }
+                ledger.set_leaving(&rows);
             }
             let Some(position) = source.away().filter(|_position| rows.is_empty()) else { break };
             state.fetch_body(position).await?;
         }
         Ok((Shipment { destination, messages }, rows))
-    }
-
-    /// Ends the jobs whose copies have arrived.
-    ///
-    /// One whose delay was ended meanwhile stays, since its copy would let it wait on.
-    pub(super) async fn end_resting(
-        &self,
-        of: &GroupTopic,
-        queue: u32,
-        mut rows: Vec<(u64, Lease)>,
-    ) -> Result<(), BrokerError> {
-        let mut settlement = {
-            let Some(ledger) = of.open_ledger() else { return Ok(()) };
-            rows.retain(|(offset, lease)| ledger.get(queue, *offset) == Some(lease));
-            let outcomes = rows.iter().map(|&(offset, lease)| {
-                Outcome::Transferred(DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms })
-            });
-            self.settle.apply(of, ledger, self.state.now(), outcomes)
-        };
-        Ok(self.settle.complete(of, &mut settlement).await?)
     }
 
     /// Durably stores copies with their rows. Returns `false` if the backlog rules that out for now.
