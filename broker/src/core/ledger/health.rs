@@ -11,7 +11,8 @@
 //!
 //! These attempts are *on credit*. A success of the worker shows that the jobs were bad. Until
 //! then, a member that finds nothing to do gets them as first attempts, without their retry delay:
-//! had the worker paused, they would have waited for that member.
+//! had the worker paused, they would have waited for that member. A delay that the worker has named
+//! stays, since it may be the rate limit of another service.
 //!
 //! Before it is failing, a worker would use up the retries of its first few jobs. So from its first
 //! failure on, it takes a job's last retry only if it finds nothing else and no other member comes
@@ -44,6 +45,13 @@ const FORGOTTEN_MS: i64 = 3_600_000;
 /// The most workers with a streak. A further one replaces the one that connected first.
 const STREAKS_MAX: usize = 4_096;
 
+/// A delivery that a failing worker got in place of a pause.
+#[derive(Debug)]
+struct Credit {
+    delivery: DeliveryRef,
+    has_named_delay: bool,
+}
+
 /// The failures of one worker since its last success. Times are lease times.
 #[derive(Debug, Default)]
 struct Streak {
@@ -58,7 +66,7 @@ struct Streak {
     /// The longest time from such a refusal until a sound member received a job.
     longest_gap_ms: i64,
     /// The deliveries that it got in place of a pause, oldest first.
-    on_credit: VecDeque<DeliveryRef>,
+    on_credit: VecDeque<Credit>,
     /// Whether it has failed a job that asked for no retries. No refund brings such a job back.
     has_ended_job: bool,
 }
@@ -165,7 +173,18 @@ impl Streaks {
         deliveries: impl Iterator<Item = DeliveryRef>,
     ) {
         if let Some(streak) = self.0.get_mut(&holder) {
-            streak.on_credit.extend(deliveries);
+            let credits = deliveries.map(|delivery| Credit { delivery, has_named_delay: false });
+            streak.on_credit.extend(credits);
+        }
+    }
+
+    /// Records that a holder has chosen the delay after a delivery, which rules out a refund.
+    pub(in crate::core) fn record_named_delay(&mut self, holder: u32, delivery: DeliveryRef) {
+        if let Some(streak) = self.0.get_mut(&holder)
+            && let Some(credit) =
+                streak.on_credit.iter_mut().rfind(|credit| credit.delivery == delivery)
+        {
+            credit.has_named_delay = true;
         }
     }
 
@@ -180,11 +199,15 @@ impl Streaks {
         for Streak { on_credit, .. } in self.0.values_mut() {
             let mut running = Vec::new();
             while refunds.len() < max
-                && let Some(delivery) = on_credit.pop_front()
+                && let Some(credit) = on_credit.pop_front()
             {
+                if credit.has_named_delay {
+                    continue;
+                }
+                let delivery = credit.delivery;
                 let lease = lease_at(delivery.queue, delivery.offset);
                 match lease.filter(|lease| lease.pop_time_ms == delivery.pop_time_ms) {
-                    Some(lease) if lease.is_leased(now_ms) => running.push(delivery),
+                    Some(lease) if lease.is_leased(now_ms) => running.push(credit),
                     Some(lease) if lease.is_live(now_ms) => refunds.push(delivery),
                     _ => {}
                 }

@@ -109,6 +109,9 @@ impl Settler {
                     {
                         change = edit.with_backoff(change);
                     }
+                    if group_topic.health.has_streaks() {
+                        edit.note_named_delay(&change);
+                    }
                     let effect =
                         if has_notes { edit.judge_change(change) } else { edit.change(change) };
                     effects.push(effect);

@@ -47,6 +47,18 @@ impl Edit<'_> {
         let invisible_ms = own.delay_ms(&group.config, attempt, chance(change.lease));
         LeaseChange { invisible_ms, ..change }
     }
+
+    /// Keeps refunds from a failure whose delay differs from the one that the settings give.
+    #[cold]
+    pub(super) fn note_named_delay(&self, change: &LeaseChange) {
+        let Self { settler, group_topic: of, .. } = *self;
+        if matches!(change.event, LeaseEvent::Nack | LeaseEvent::Fail)
+            && let Some(lease) = self.ledger.get(change.lease.queue, change.lease.offset)
+            && change.invisible_ms != settler.retry_delay_ms(of, change.lease, lease)
+        {
+            of.health.record_named_delay(lease.holder, change.lease);
+        }
+    }
 }
 
 /// Returns a random number that is the same for each repeat of a request.

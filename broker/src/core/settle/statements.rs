@@ -312,6 +312,9 @@ impl Edit<'_> {
             // Until a redelivery, no other worker's checkpoint can be overwritten.
             _ => return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms },
         };
+        if delay_ms.is_some() {
+            self.group_topic.health.record_named_delay(lease.holder, delivery);
+        }
         let of_group = || self.settler.retry_delay_ms(self.group_topic, delivery, lease);
         self.change(LeaseChange::new(delivery, delay_ms.unwrap_or_else(of_group), event))
     }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::core::ledger::Lease;
 use crate::core::ledger::health::Streaks;
+use crate::core::ledger::{DeliveryRef, Lease};
 
 /// The failing workers of one group on one topic.
 #[derive(Debug, Default)]
@@ -43,6 +43,12 @@ impl WorkerHealth {
     #[cold]
     pub(in crate::core) fn record_success(&self, holder: u32) {
         self.update(|table| table.streaks.record_success(holder));
+    }
+
+    pub(in crate::core) fn record_named_delay(&self, holder: u32, delivery: DeliveryRef) {
+        if self.has_streaks() {
+            self.table.lock().streaks.record_named_delay(holder, delivery);
+        }
     }
 
     pub(super) fn update<R>(&self, change: impl FnOnce(&mut HealthTable) -> R) -> R {

@@ -44,10 +44,14 @@ async fn receive(rig: &Rig, client: &str, max: i32) -> Vec<Got> {
 
 /// Receives up to `max` jobs, fails them after 100 ms, and returns their number.
 async fn fail(rig: &Rig, client: &str, max: i32, delay_ms: i64) -> usize {
+    fail_with(rig, client, max, Some(delay_ms)).await
+}
+
+async fn fail_with(rig: &Rig, client: &str, max: i32, delay_ms: Option<i64>) -> usize {
     let jobs = receive(rig, client, max).await;
     rig.clock.advance(100);
     for job in &jobs {
-        report(rig, job, JobOutcome::Retry { delay_ms: Some(delay_ms) }.into()).await;
+        report(rig, job, JobOutcome::Retry { delay_ms }.into()).await;
     }
     jobs.len()
 }
@@ -242,7 +246,7 @@ async fn without_retries_the_pauses_hold_and_grow_beside_a_busy_worker() {
 async fn failed_backlog() -> Rig {
     let rig = backlog(30).await;
     stand_still(&rig, HOUR_MS).await;
-    assert_eq!(fail(&rig, "doubted", 32, HOUR_MS).await, 22);
+    assert_eq!(fail_with(&rig, "doubted", 32, None).await, 22);
     rig
 }
 
@@ -282,4 +286,14 @@ async fn after_a_success_of_the_doubted_worker_its_failures_keep_their_delay() {
     for client in ["sound", "doubted"] {
         assert!(receive(&rig, client, 32).await.is_empty());
     }
+}
+
+#[tokio::test]
+async fn a_delay_that_the_worker_has_named_stays() {
+    let rig = backlog(30).await;
+    stand_still(&rig, HOUR_MS).await;
+    assert_eq!(fail(&rig, "doubted", 20, HOUR_MS).await, 20);
+    assert_eq!(fail_with(&rig, "doubted", 32, None).await, 2);
+    assert_eq!(receive(&rig, "sound", 32).await.len(), 2);
+    assert!(receive(&rig, "sound", 32).await.is_empty());
 }
