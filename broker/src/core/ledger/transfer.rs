@@ -25,7 +25,7 @@ const EARLY_MS: i64 = 60_000;
 
 /// A request for the next messages of one queue to transfer.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct TransferArgs {
+pub(in crate::core) struct TransferArgs<'a> {
     pub(in crate::core) now_ms: i64,
     pub(in crate::core) queue: u32,
     /// The holder of all transfers. Its live leases are left from an interruption.
@@ -37,12 +37,16 @@ pub(in crate::core) struct TransferArgs {
     pub(in crate::core) rows_max: usize,
     /// Exhausted messages stay, to be dead-lettered.
     pub(in crate::core) max_attempts: u32,
+    /// The offsets of the rows that the target cannot take.
+    pub(in crate::core) staying: &'a BTreeSet<u64>,
 }
 
-impl TransferArgs {
-    fn stays(&self, lease: &Lease) -> bool {
+impl TransferArgs<'_> {
+    fn stays(&self, offset: u64, lease: &Lease) -> bool {
         let is_own = self.holder != 0 && lease.holder == self.holder;
-        lease.is_live(self.now_ms) && !is_own || lease.is_exhausted(self.max_attempts)
+        lease.is_live(self.now_ms) && !is_own
+            || lease.is_exhausted(self.max_attempts)
+            || self.staying.contains(&offset)
     }
 
     /// Returns the next rows that may move, in order, and whether those are all.
@@ -59,13 +63,13 @@ impl TransferArgs {
             offsets.extend(groups.into_iter().flat_map(|group| order.offsets(group)));
         }
         let rows = offsets.into_iter().filter_map(|offset| Some((offset, *queue.get(offset)?)));
-        (rows.filter(|(_, lease)| !self.stays(lease)).collect(), are_all)
+        (rows.filter(|(offset, lease)| !self.stays(*offset, lease)).collect(), are_all)
     }
 }
 
 /// The state of a scan in progress.
 struct TransferScan<'a> {
-    args: TransferArgs,
+    args: TransferArgs<'a>,
     reader: &'a mut dyn MessageReader,
     changes: &'a mut Vec<LedgerChange>,
     /// The message groups met so far. For one that stays, whether its first waiting row is leased.
@@ -92,7 +96,7 @@ impl Ledger {
     /// Returns the messages to transfer. The caller acknowledges or releases them.
     pub(in crate::core) fn lease_for_transfer(
         &mut self,
-        args: TransferArgs,
+        args: TransferArgs<'_>,
         reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> Vec<DeliveryRef> {
@@ -132,7 +136,7 @@ impl Ledger {
     /// It also leases the snoozed jobs at the offsets `parents`, whose wait has no known end.
     pub(in crate::core) fn reserve_for_transfer(
         &mut self,
-        args: TransferArgs,
+        args: TransferArgs<'_>,
         reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
         parents: &[u64],
@@ -202,8 +206,8 @@ impl TransferScan<'_> {
     fn block(&mut self, queue: &mut Queue, offset: u64, lease: Lease) -> bool {
         let Some((order, group)) = queue.order().zip(lease.order_group) else { return false };
         let state = self.blocked.entry(group).or_insert_with(|| {
-            let mut rows = order.offsets(group).filter_map(|offset| queue.get(offset));
-            rows.any(|row| self.args.stays(row)).then_some(false)
+            let mut rows = order.offsets(group).filter_map(|at| Some((at, queue.get(at)?)));
+            rows.any(|(at, row)| self.args.stays(at, row)).then_some(false)
         });
         let Some(has_first) = state else { return false };
         let needs_renewal = !lease.is_live(self.args.now_ms + self.args.invisible_ms / 2);

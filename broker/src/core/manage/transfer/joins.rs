@@ -1,5 +1,7 @@
 //! Moves the joins of a job, or of its dead letter, to the broker that is about to get it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::joins::JoinPart;
@@ -28,6 +30,16 @@ pub(crate) struct JoinShipment {
 }
 
 impl Manager {
+    /// Returns the offsets of the jobs in a message queue that have joins.
+    pub(super) fn jobs_with_joins(&self, of: &GroupTopic, queue: u32) -> BTreeSet<u64> {
+        if !self.state.joins.is_used() {
+            return BTreeSet::new();
+        }
+        let table = self.state.joins.lock();
+        let jobs = table.within(of.jobs()).filter_map(|parent| parent.row.job);
+        jobs.filter(|job| job.0 == queue).map(|job| job.1).collect()
+    }
+
     /// Returns the joins of a message, each with the offsets of its parts.
     ///
     /// `job` is its place, unless it is a dead letter.

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::Instant;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 use waybill_net::remoting::Transport;
 use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::transient::is_transient;
@@ -222,6 +222,14 @@ impl<'a> Transfer<'a> {
         if joins.is_empty() {
             return Ok(true);
         }
+        if !self.taking_rests.contains(target) {
+            // A dead letter or a redriven job. A refusal would keep all other queues from the target.
+            warn!(
+                broker = target,
+                "cannot transfer a job with joins; upgrade the receiving broker"
+            );
+            return Ok(false);
+        }
         manager.state.store.barrier().await?;
         // A shipment without messages creates the job queue, if the target lacks it.
         let topic = manager.state.topic(&of.group_name)?;
@@ -301,6 +309,13 @@ impl<'a> Transfer<'a> {
         let (leases, notes, commit) = {
             let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
+            // An older target would refuse their joins.
+            let knows_joins = self.taking_rests.contains(target);
+            let staying = if knows_joins {
+                BTreeSet::new()
+            } else {
+                manager.jobs_with_joins(group_topic, queue)
+            };
             let args = TransferArgs {
                 now_ms: manager.state.now(),
                 queue,
@@ -309,12 +324,12 @@ impl<'a> Transfer<'a> {
                 scan_max: manager.shipment_messages_max(),
                 rows_max: manager.receive.in_flight_max().min(ROWS_MAX),
                 max_attempts: max_attempts(&group),
+                staying: &staying,
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             ledger.set_leaving(&leases);
             if leases.is_empty() && changes.is_empty() {
-                // An older target would refuse the join, and the lease would have ended the wait.
-                let parents = if self.taking_rests.contains(target) {
+                let parents = if knows_joins {
                     manager.state.waiting_parents(group_topic, &ledger)
                 } else {
                     Vec::new()
