@@ -202,6 +202,19 @@ def test_a_join_that_cannot_work_fails_its_parent(site, fault, cause):
     assert cause in reaches(run, "failed").error
 
 
+def test_a_childs_timeout_cannot_exceed_its_queues(site):
+    queue = site.queue(retries=0)
+    echo = echo_on(queue)
+
+    @queue.job
+    def parent(job):
+        job.gather("a", [echo.options(job_timeout=86_400).call(1)])
+
+    run = parent.send()
+    queue.drain()
+    assert "exceeds that of the job queue" in reaches(run, "failed").error
+
+
 def test_children_can_have_another_endpoint(stack, tmp_path):
     site = Cluster(stack, tmp_path)
     child = echo_on(away := distant_queue(site, "away"))

@@ -22,6 +22,7 @@ use super::jobs::to_wire;
 use super::leases::read_handle;
 use super::new_job::NewJob;
 use super::routes::decode;
+use super::send::check_timeout;
 use super::wire::{Join, JoinAnswer, JoinState, Message};
 use crate::backend::BackendError;
 use crate::limits;
@@ -177,6 +178,7 @@ impl JoinCall<'_> {
             parent.bequeath(index, &mut child).map_err(in_entry)?;
             let call = serde_json::to_value(&child).map_err(|_| Problem::Defect)?;
             let message = self.message(parent.child_queue, child).map_err(in_entry)?;
+            Box::pin(check_timeout(self.call, &message)).await.map_err(in_entry)?;
             let texts =
                 message.user_properties.iter().map(|(name, value)| name.len() + value.len());
             let size = message.body.len() + texts.sum::<usize>();

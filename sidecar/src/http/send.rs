@@ -69,7 +69,7 @@ fn own_settings(message: &NewMessage) -> OwnSettings {
 }
 
 /// Refuses a timeout above the queue's, from which a worker's pod has its time to finish.
-async fn check_timeout(call: &Call<'_>, message: &NewMessage) -> Result<(), Failure> {
+pub(super) async fn check_timeout(call: &Call<'_>, message: &NewMessage) -> Result<(), Failure> {
     let Some(own_ms) = own_settings(message).job_timeout_ms else { return Ok(()) };
     let topic = &message.topic;
     let Some(limit_ms) = call.core.shorter_job_timeout_ms(&call.caller(), topic, own_ms).await
