@@ -29,6 +29,8 @@ enum Fault {
     Lost,
     /// The target stores them, and its response never arrives.
     Unanswered,
+    /// The target answers like one of 0.4.0, which knows neither rests nor joins.
+    Older,
 }
 
 /// Two brokers, and the network from the draining one to the other.
@@ -57,11 +59,15 @@ impl Pair {
                 let mut read = BytesMut::new();
                 while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
                     while let Ok(Some(asked)) = remoting::decode(&mut read, 1 << 24) {
+                        let is_older = *fault.lock() == Fault::Older;
                         let fault = if asked.body.is_empty() { Fault::None } else { *fault.lock() };
                         if fault == Fault::Lost {
                             continue 'connections;
                         }
-                        let answer = broker.handle_boxed(&Peer::local(), asked).await.unwrap();
+                        let mut answer = broker.handle_boxed(&Peer::local(), asked).await.unwrap();
+                        if is_older {
+                            answer.ext.set("takesRests", "false");
+                        }
                         if fault == Fault::Unanswered {
                             unanswered.notify_one();
                             continue 'connections;
@@ -79,6 +85,10 @@ impl Pair {
 
     pub(crate) async fn with_source(source: Rig) -> Self {
         Self { source, ..Self::new().await }
+    }
+
+    pub(crate) fn make_target_older(&self) {
+        *self.fault.lock() = Fault::Older;
     }
 
     fn set_read_only(&self, is_read_only: bool) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use waybill_protocol::job::{JobOutcome, JobState};
+use waybill_protocol::job::{JobOutcome, JobState, Report};
 use waybill_protocol::remoting::PopMessageRequestHeader;
 use waybill_protocol::remoting::codes::response;
 
@@ -170,4 +170,30 @@ async fn a_key_until_the_start_gives_one_more_run_for_all_sends_after_that() {
     assert!(send(&rig, "third", &key[..1]).await);
     next(&rig).await.unwrap();
     assert!(!send(&rig, "fourth", &key).await, "the job that has the key decides");
+}
+
+#[tokio::test]
+async fn a_job_with_a_checkpoint_leaves_its_key_free_when_its_attempt_is_given_back() {
+    let rig = job_queue(json!({})).await;
+    let key = [("uniqueKey", "k"), ("WAYBILL_UNIQUE_UNTIL", "started")];
+    assert!(send(&rig, "first", &key).await);
+    let got = next(&rig).await.unwrap();
+    let mut report =
+        reports([(&got, Report { checkpoint: Some("half".into()), ..Report::default() })]);
+    report.ext.set("consumerGroup", "t");
+    rig.ok(report).await;
+    let handle = got.handle.to_string();
+    let offset = got.handle.offset.to_string();
+    let queue = got.handle.queue_id.to_string();
+    let fields = [
+        ("consumerGroup", "t"),
+        ("extraInfo", handle.as_str()),
+        ("offset", &offset),
+        ("queueId", &queue),
+        ("invisibleTime", "0"),
+        ("changedBy", "return"),
+        ("suspend", "true"),
+    ];
+    rig.ok(command(request::CHANGE_MESSAGE_INVISIBLETIME, &fields)).await;
+    assert!(send(&rig, "second", &key).await);
 }

@@ -16,6 +16,7 @@ use waybill_store::Keyspace;
 
 use super::*;
 use crate::support::LIMIT;
+use crate::transfer::Pair;
 
 const PARENTS: &str = "parents";
 const CHILDREN: &str = "children";
@@ -443,4 +444,34 @@ async fn a_checkpoint_on_another_topic_cancels_no_child_of_a_parent_with_the_sam
     rig.ok(command(own::CANCEL_MESSAGE, &fields)).await;
     expect(&rig, (CHILDREN, "root/0/0"), Waiting, None).await;
     tasks.abort();
+}
+
+#[tokio::test]
+async fn parents_stay_beside_an_older_target_and_the_jobs_behind_them_move() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    for id in ["waiting", "due"] {
+        send_to(&rig, PARENTS, id, &[]).await;
+        let got = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+        let begin = JoinStep::Begin { queue: CHILDREN.to_owned(), count: 1, sent: 0 };
+        take_step(&rig, &got, 0, begin).await;
+        let calls = JoinPart::Calls { first: 0, end: 1, calls: vec![json!({})] };
+        take_step(&rig, &got, 0, JoinStep::Store(calls)).await;
+        let name = format!("{PARENTS}/{id}");
+        send_to(&rig, CHILDREN, &format!("{id}/0/0"), &[(PARENT, &name)]).await;
+        take_step(&rig, &got, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+        if id == "waiting" {
+            assert_eq!(wait(&rig, &got, 0).await, response::SUCCESS);
+        } else {
+            settle(&rig, &got, JobOutcome::Retry { delay_ms: Some(0) }.into()).await;
+        }
+    }
+    send_to(&rig, PARENTS, "behind", &[]).await;
+    let pair = Pair::with_source(rig).await;
+    pair.make_target_older();
+    assert_eq!(pair.transfer().await, 3, "with the two children");
+    for (rig, id) in [(&pair.source, "due"), (&pair.target, "behind")] {
+        let jobs = rig.pop(PARENTS, PARENTS, 8, MINUTE).await;
+        assert_eq!(Vec::from_iter(jobs.iter().map(Got::id)), [id]);
+    }
 }
