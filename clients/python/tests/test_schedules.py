@@ -43,7 +43,12 @@ def test_invalid_schedules_are_refused(site):
         queue.schedule(DAILY, call, timezone="Europe/Atlantis")
     with pytest.raises(waybill.Rejected, match="invalid cron expression"):
         queue.schedules.put("s", "61 * * * *", call)
-    queue.schedule("0 0 30 2 *", call)
+    for cron in ("61 * * * *", "* 9-5 * * *", "*/0 * * * *", "0 0 * * MO", "0 0 30,31 FEB *"):
+        with pytest.raises(ValueError, match="invalid cron expression"):
+            queue.schedule(cron, call)
+    for number, cron in enumerate(("5/15 ? L,1 jan-3 sat-sun", "0 0 29 2 *", "0 0 LW * 5#2")):
+        queue.schedule(cron, call, name=f"valid-{number}")
+    queue.schedule("0 0 30 2 */2", call)  # Only the server finds this mistake.
     with pytest.raises(ValueError, match="name="):
         queue.schedule(DAILY, call)
     with pytest.raises(waybill.Rejected, match="schedule echo: .* never fires"):

@@ -133,8 +133,7 @@ export class Queue {
   /**
    * Defines a schedule that lasts as long as the queue's workers have it in their code.
    *
-   * Call it before `work`, which throws `Rejected` if the server finds the expression invalid. For
-   * a schedule that any process makes at run time, use `schedules.put`.
+   * Call it before `work`. For a schedule that any process makes at run time, use `schedules.put`.
    */
   schedule(expression: string, call: Call, options: ScheduleOptions = {}): void {
     const { schedules } = this.#definitions;

@@ -1,5 +1,6 @@
 // Schedules, which the server holds and fires.
 import type { Call, Owner } from "./call.js";
+import { checkCron } from "./cron.js";
 import { hasCode, Rejected } from "./errors.js";
 import { checkCall, checkName, randomId } from "./message.js";
 import { checkOptions } from "./options.js";
@@ -82,6 +83,7 @@ function settingsOf(cron: string, call: Call, options: PutScheduleOptions): Decl
 export function define(queue: Owner, cron: string, call: Call, options: ScheduleOptions): Declared {
   checkOptions(options, ["timezone", "overlap", "missed", "name"]);
   const settings = settingsOf(cron, call, options);
+  checkCron(cron);
   const name = checkName(options.name ?? call.target.name);
   // This throws for an unknown zone, and gives an IANA name for one that only Node knows.
   const { timeZone } = new Intl.DateTimeFormat("en", {

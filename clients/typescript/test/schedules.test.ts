@@ -131,7 +131,13 @@ describe("a schedule", { concurrency: 4 }, () => {
     assert.throws(() => queue.schedule("* * * * * *", call), /five fields/);
     assert.throws(() => queue.schedule(DAILY, call, { timezone: "Mars/Olympus" }), /Mars/);
     await assert.rejects(queue.schedules.put("s", "61 * * * *", call), /invalid cron/);
-    queue.schedule("0 0 30 2 *", call);
+    for (const cron of ["61 * * * *", "* 9-5 * * *", "*/0 * * * *", "0 0 * * MO"]) {
+      assert.throws(() => queue.schedule(cron, call), /invalid cron/);
+    }
+    assert.throws(() => queue.schedule("0 0 30,31 FEB *", call), /never fires/);
+    queue.schedule("5/15 ? L,1 jan-3 sat-sun", call, { name: "valid" });
+    // Only the server finds this mistake.
+    queue.schedule("0 0 30 2 +1", call);
     assert.throws(() => queue.schedule(DAILY, call), /two schedules/);
     await assert.rejects(queue.work({ signal: t.signal }), /never fires/);
   });

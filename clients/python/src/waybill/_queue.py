@@ -13,6 +13,7 @@ from ._blocking import run_blocking
 from ._call import Call
 from ._channel import Channel, QueueSpec
 from ._client import Client
+from ._cron import check_cron
 from ._drainer import Drain, Drainer
 from ._function import AsyncFunction, Function, check_texts
 from ._hooks import Send
@@ -213,8 +214,8 @@ class Queue:
     ) -> None:
         """Defines a schedule that lasts as long as the queue's workers have it in their code.
 
-        Call it before `work`, which raises `Rejected` if the server finds the expression invalid.
-        For a schedule that any process makes at run time, use `schedules.put`.
+        Call it before `work`. For a schedule that any process makes at run time, use
+        `schedules.put`.
 
         Args:
             cron: Minute, hour, day, month and weekday.
@@ -225,6 +226,7 @@ class Queue:
             name: Tells several schedules of one function apart.
         """
         settings = settings_of(self._spec.name, cron, call, timezone, overlap, missed)
+        check_cron(cron)
         name = check_name(call._function._name if name is None else name)
         if name in self._registry.schedules:
             raise ValueError(f"there is a schedule {name} already; give this one a name=")
