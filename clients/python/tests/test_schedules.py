@@ -107,6 +107,35 @@ def test_a_schedule_in_code_belongs_to_its_workers(site, ordered):
     until("a new worker changes it", lambda: queue.schedules.get("report").cron == "0 0 1 1 *")
 
 
+def test_a_draining_worker_no_longer_states_its_schedules(site, monkeypatch):
+    monkeypatch.setattr("waybill._schedule.LIST_INTERVAL_S", 0.02)
+    queue, _ = scheduled(site)
+    path = f"http://{site.endpoint}/v1/queues/q/schedules/report?force=true"
+
+    async def drain():
+        has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+        @queue.job
+        async def slow(job):
+            has_begun.set()
+            await may_end.wait()
+
+        await slow.asend()
+        worker = asyncio.create_task(queue.awork())
+        await has_begun.wait()
+        await asyncio.to_thread(until, "it is stated", lambda: queue.schedules.get("report"))
+        worker.cancel()
+        await asyncio.sleep(0.3)  # A list may be on its way.
+        await asyncio.to_thread(lambda: urlopen(Request(path, method="DELETE")).close())
+        await asyncio.sleep(0.3)
+        assert not worker.done()
+        may_end.set()
+        await asyncio.wait([worker])
+
+    asyncio.run(drain())
+    assert queue.schedules.get("report") is None
+
+
 @pytest.mark.parametrize(("missed", "count"), [("latest", 1), ("all", 100), ("none", 0)])
 def test_old_ticks_after_a_long_pause_give_neither_silence_nor_a_flood(site, missed, count):
     queue, ticks = scheduled(site, missed=missed)

@@ -127,15 +127,20 @@ export async function declare(
   return (await queue.callSchedules<Response>("PUT", "", { schedules, ...more }, signal)).warnings;
 }
 
-/** @internal Repeats a worker's list. An empty one matters too: it ends those of older code. */
+/**
+ * @internal Repeats a worker's list. An empty one matters too: it ends those of older code.
+ *
+ * A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
+ */
 export async function keepDeclared(
   queue: RemoteQueue,
   schedules: Map<string, Declared>,
   signal: AbortSignal,
+  isDraining: () => boolean,
 ): Promise<void> {
   let stated: Declared[] | undefined;
   let logged: string[] = [];
-  while (!signal.aborted) {
+  while (!signal.aborted && !isDraining()) {
     const list = [...schedules.values()];
     // A module that is reloaded replaces its schedules.
     const start = !stated || list.some((schedule) => !stated?.includes(schedule));
@@ -146,7 +151,8 @@ export async function keepDeclared(
       stated = list;
     } catch (error) {
       if (list.length > 0 && !signal.aborted) {
-        if (hasCode(error, "INVALID_SCHEDULE", "BAD_REQUEST", "FORBIDDEN")) throw error;
+        // If the same list was accepted before, only the server has changed.
+        if (start && hasCode(error, "INVALID_SCHEDULE", "BAD_REQUEST", "FORBIDDEN")) throw error;
         warnings = [`cannot state the schedules of ${queue.name}, retrying: ${String(error)}`];
         pauseMs = RETRY_MS;
       }

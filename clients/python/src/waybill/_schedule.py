@@ -109,8 +109,13 @@ async def declare(channel: Channel, schedules: Mapping[str, Fields], **more: Any
     return list((await call(channel, "PUT", "", {"schedules": listed, **more}))["warnings"])
 
 
-async def keep_declared(channel: Channel, schedules: Mapping[str, Fields]) -> None:
-    """Repeats a worker's list. An empty one matters too: it ends the schedules of older code."""
+async def keep_declared(
+    channel: Channel, schedules: Mapping[str, Fields], is_draining: Callable[[], bool]
+) -> None:
+    """Repeats a worker's list. An empty one matters too: it ends the schedules of older code.
+
+    A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
+    """
     is_start = True
     logged: list[str] = []
     while True:
@@ -119,7 +124,8 @@ async def keep_declared(channel: Channel, schedules: Mapping[str, Fields]) -> No
             warnings = await declare(channel, schedules, start=is_start)
             is_start = False
         except Error as error:
-            if schedules and isinstance(error, Rejected) and is_invalid(error):
+            # A later list is the same, so only a change at the server can have made it invalid.
+            if schedules and is_start and isinstance(error, Rejected) and is_invalid(error):
                 raise
             warnings = []
             if schedules:
@@ -132,6 +138,8 @@ async def keep_declared(channel: Channel, schedules: Mapping[str, Fields]) -> No
                 log.warning("%s", warning)
         logged = warnings
         await asyncio.sleep(pause_s)
+        if is_draining():
+            return
 
 
 class Schedules:

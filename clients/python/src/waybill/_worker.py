@@ -142,7 +142,8 @@ class Worker:
             log.log(
                 level, "worker %s works on queue %s", feed.session.name, feed.channel.queue.name
             )
-            self._spawn(keep_declared(feed.channel, feed.registry.schedules))
+            schedules = feed.registry.schedules
+            self._spawn(keep_declared(feed.channel, schedules, lambda: self._is_draining))
         for session, slots in self._receiver.slots_by_session.items():
             for _ in range(min(math.ceil(slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
                 self._spawn(self._receiver.run(session))

@@ -132,8 +132,9 @@ export class Worker {
     await this.#runner.start();
     if (this.#state !== "starting") return;
     for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
+    const isDraining = () => this.#state === "draining" || this.#state === "stopping";
     for (const { queue, definitions } of this.#sources) {
-      keepDeclared(queue, definitions.schedules, signal).catch(this.#fail);
+      keepDeclared(queue, definitions.schedules, signal, isDraining).catch(this.#fail);
     }
     while (!signal.aborted) {
       await pause(REFRESH_INTERVAL_MS, signal);
