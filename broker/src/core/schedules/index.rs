@@ -12,6 +12,8 @@ use crate::rows::schedule::Role;
 ///
 /// Workers send their lists every minute, so each one that still has the schedule has two chances.
 const DOUBT_MS: i64 = 150_000;
+/// The time within which a running worker sends its next list.
+const LIST_GAP_MS: i64 = 75_000;
 /// The longest pause between two tries of a schedule that cannot send its job.
 const RETRY_MS_MAX: i64 = 30_000;
 
@@ -34,9 +36,19 @@ struct Failure {
 
 /// A schedule in code that the latest lists of workers lack, or define otherwise.
 struct Doubt {
-    /// A lease time.
+    /// The lease times of the first and of the latest of those lists.
     since_ms: i64,
+    latest_ms: i64,
+    /// One of them was a worker's first, or they have gone on while nobody confirmed the schedule.
+    is_firm: bool,
     replacement: Option<Definition>,
+}
+
+impl Doubt {
+    /// The last list before an outage or a pool at zero may happen to be that of an old worker.
+    fn has_lapsed(&self, now_ms: i64) -> bool {
+        !self.is_firm && self.latest_ms + LIST_GAP_MS < now_ms
+    }
 }
 
 /// The numbers of planned times, by what became of them.
@@ -66,6 +78,8 @@ pub(crate) struct Index {
     declared: BTreeSet<Arc<str>>,
     failures: BTreeMap<Arc<str>, Failure>,
     doubts: BTreeMap<String, Doubt>,
+    /// The lease time of the latest list that had each schedule as it is.
+    confirmations: BTreeMap<String, i64>,
     bytes: usize,
     paused: usize,
 }
@@ -119,6 +133,7 @@ impl Index {
     pub(super) fn remove(&mut self, name: &str) {
         self.take(name);
         self.doubts.remove(name);
+        self.confirmations.remove(name);
     }
 
     fn take(&mut self, name: &str) -> Option<Arc<str>> {
@@ -175,20 +190,44 @@ impl Index {
     }
 
     /// Records that a worker's list lacks a schedule, or has another definition for it.
-    pub(crate) fn doubt(&mut self, name: &str, replacement: Option<Definition>, now_ms: i64) {
-        let new = Doubt { since_ms: now_ms, replacement: None };
+    pub(crate) fn doubt(
+        &mut self,
+        name: &str,
+        replacement: Option<Definition>,
+        is_start: bool,
+        now_ms: i64,
+    ) {
+        if self.doubts.get(name).is_some_and(|doubt| doubt.has_lapsed(now_ms)) {
+            self.doubts.remove(name);
+        }
+        let new = Doubt { since_ms: now_ms, latest_ms: now_ms, is_firm: false, replacement: None };
         let doubt = self.doubts.entry(name.to_owned()).or_insert(new);
+        doubt.latest_ms = now_ms;
+        doubt.is_firm |= is_start || doubt.since_ms + LIST_GAP_MS < now_ms;
         doubt.replacement = replacement.or(doubt.replacement.take());
     }
 
     /// Records that a worker still has a schedule as it is.
-    pub(crate) fn confirm(&mut self, name: &str) {
+    pub(crate) fn confirm(&mut self, name: &str, now_ms: i64) {
         self.doubts.remove(name);
+        if self.entries.contains_key(name) {
+            self.confirmations.insert(name.to_owned(), now_ms);
+        }
+    }
+
+    /// Returns whether lists differ from a schedule, and its last worker has missed a list.
+    pub(crate) fn is_abandoned(&self, name: &str, now_ms: i64) -> bool {
+        let Some(doubt) = self.doubts.get(name) else { return false };
+        let confirmed_ms = self.confirmations.get(name).copied().unwrap_or(doubt.since_ms);
+        !doubt.has_lapsed(now_ms) && confirmed_ms + LIST_GAP_MS < now_ms
     }
 
     /// Returns the schedules that no worker has confirmed in time, with their replacements.
     pub(crate) fn outdated(&self, now_ms: i64) -> Vec<(String, Option<Definition>)> {
-        let ended = self.doubts.iter().filter(|(_, doubt)| doubt.since_ms + DOUBT_MS <= now_ms);
+        let ended = self
+            .doubts
+            .iter()
+            .filter(|(_, doubt)| doubt.is_firm && doubt.since_ms + DOUBT_MS <= now_ms);
         ended.map(|(name, doubt)| (name.clone(), doubt.replacement.clone())).collect()
     }
 }

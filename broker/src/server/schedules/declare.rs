@@ -41,7 +41,7 @@ pub(super) async fn apply(
     absent.retain(|name| !names.contains(&**name));
     for name in absent {
         if list.owner == Owner::Code {
-            queue.table.index().doubt(&name, None, queue.broker.now());
+            queue.table.index().doubt(&name, None, list.is_start, queue.broker.now());
         } else {
             queue.table.write(&[(name, None)], Admit::Deletion)?;
             answer.changed = true;
@@ -72,7 +72,8 @@ async fn state_one(
             return Ok(());
         }
         if list.owner == Owner::Code && !list.is_start && old.definition != schedule.definition {
-            queue.table.index().doubt(name, Some(schedule.definition.clone()), queue.broker.now());
+            let replacement = Some(schedule.definition.clone());
+            queue.table.index().doubt(name, replacement, false, queue.broker.now());
             return Ok(());
         }
     }
@@ -81,7 +82,7 @@ async fn state_one(
         requests::store(queue, name, &row)?;
         answer.changed = true;
     }
-    queue.table.index().confirm(name);
+    queue.table.index().confirm(name, queue.broker.now());
     Ok(())
 }
 
@@ -96,7 +97,7 @@ pub(super) async fn end_outdated(queue: &Queue<'_>) -> Result<(), BrokerError> {
         });
         let action = if row.is_some() { "replacing" } else { "deleting" };
         queue.table.write(&[(&name, row)], Admit::State)?;
-        queue.table.index().confirm(&name);
+        queue.table.index().confirm(&name, queue.broker.now());
         info!(queue = queue.name(), schedule = name, "{action} a schedule that no worker has");
     }
     Ok(())

@@ -82,6 +82,11 @@ impl Round {
         bytes_max: usize,
         now_ms: i64,
     ) -> Result<(), BrokerError> {
+        // The time stays due, and gets its job if a worker confirms the schedule after all.
+        if queue.table.index().is_abandoned(name, queue.broker.now()) {
+            let reason = "the queue's workers no longer have this schedule in their code";
+            return Err(BrokerError::Illegal(reason.to_owned()));
+        }
         let missing = || BrokerError::Internal("the row of the schedule is missing".into());
         let row = queue.table.read(name).await?.ok_or_else(missing)?;
         let bytes = queue.table.index().get(name).map_or(1, |entry| entry.bytes);

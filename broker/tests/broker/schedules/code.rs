@@ -50,6 +50,33 @@ async fn a_rollout_and_a_rollback_end_with_the_code_that_stays() {
 }
 
 #[tokio::test]
+async fn a_schedule_waits_once_its_last_worker_has_missed_a_list() {
+    let rig = rig().await;
+    let old = [("s", EVERY_MINUTE)];
+    state(&rig, true, &old).await;
+    for _ in 0..2 {
+        state(&rig, false, &[]).await;
+        pass(&rig, MINUTE_MS).await;
+    }
+    assert_eq!(sent(&rig.broker), ["s/08:01"]);
+    state(&rig, false, &old).await;
+    pass(&rig, MINUTE_MS / 2).await;
+    assert_eq!(sent(&rig.broker), ["s/08:01", "s/08:02"]);
+}
+
+#[tokio::test]
+async fn the_last_list_before_a_pool_at_zero_does_not_undo_a_rollout() {
+    let rig = rig().await;
+    let old = [("changed", "0 1 * * *")];
+    state(&rig, true, &old).await;
+    state(&rig, true, &[("added", "0 3 * * *"), ("changed", "0 4 * * *")]).await;
+    state(&rig, false, &old).await;
+    pass(&rig, DAY_MS).await;
+    assert_eq!(crons(&rig).await, ["added 0 3 * * *", "changed 0 4 * * *"]);
+    assert_eq!(sent(&rig.broker).len(), 2);
+}
+
+#[tokio::test]
 async fn a_schedule_has_one_owner() {
     let rig = rig().await;
     let by_operator =
