@@ -80,6 +80,17 @@ def test_any_process_manages_schedules_without_a_worker(site):
     assert refusal.value.code == "SCHEDULE_NOT_FOUND"
 
 
+def test_a_scheduled_job_has_the_settings_of_its_function(site):
+    queue = site.queue(retries=5, retry_delay=30, job_timeout=60)
+    fails = queue.job(name="fails", retries=1)(lambda job: 1 / 0)
+    queue.schedules.put("s", DAILY, fails.call())
+    run = fails.get(queue.schedules.run("s"))
+    queue.drain(skip_delays=True)
+    assert (run.status().state, run.status().attempts) == ("failed", 2)
+    with pytest.raises(waybill.Rejected, match="exceeds that of the job queue"):
+        queue.schedules.put("s", DAILY, fails.options(job_timeout=61).call())
+
+
 def test_plain_http_needs_no_library(site):
     echo = echo_on(queue := site.queue())
     queue.counts()

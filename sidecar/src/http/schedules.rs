@@ -1,8 +1,10 @@
 //! The calls about schedules.
 
+use std::collections::HashMap;
+
 use hyper::StatusCode;
 use serde_json::Value;
-use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY, check_name};
+use waybill_protocol::internal::job_queue::{OwnSettings, TENANT, UNIQUE_KEY, check_name};
 use waybill_protocol::internal::schedules::{
     self, DEFAULT_TIMEZONE, Declaration, Declared, Definition, Expected, JobTemplate, Owner,
     PAGE_MAX, RefusalKind, ScheduleAnswer, ScheduleRequest,
@@ -28,6 +30,11 @@ const LIST_DEFAULT: u64 = 100;
 pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds) -> Reply {
     let queue = queue_name(call.topic()?)?;
     let request = request(call, kind, ids)?;
+    let excesses = Box::pin(excess_timeouts(call, &queue, &request)).await;
+    // A worker only logs this, since a change of its queue must not keep it from starting.
+    if let (ScheduleRequest::Put { .. }, Some(text)) = (&request, excesses.first()) {
+        return Err(failure(ScheduleProblem::Refused(RefusalKind::Invalid, text.clone())));
+    }
     let asking =
         async { call.core.ask_schedules(&call.caller(), &queue, &request).await.map_err(failure) };
     let answer = match &request {
@@ -40,7 +47,8 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
         }
         _ => audit::record_as(call, &request.summary(), asking, |_| true).await?,
     };
-    let ScheduleAnswer { schedules, next, changed, job_id, warnings } = answer;
+    let ScheduleAnswer { schedules, next, changed, job_id, mut warnings } = answer;
+    warnings.extend(excesses);
     let mut schedules = schedules.into_iter().map(|one| to_wire(one, request.is_read()));
     Ok(match kind {
         ScheduleCall::List => json(&ScheduleList { schedules: schedules.collect(), next }),
@@ -54,6 +62,29 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
             json(&schedules.next().ok_or(Problem::Defect)?)
         }
     })
+}
+
+/// Describes each stated schedule whose job has a longer timeout than its queue allows.
+async fn excess_timeouts(call: &Call<'_>, queue: &str, request: &ScheduleRequest) -> Vec<String> {
+    let stated: &[Declared] = match request {
+        ScheduleRequest::Put { schedule, .. } => std::slice::from_ref(&**schedule),
+        ScheduleRequest::Declare(list) => &list.schedules,
+        _ => &[],
+    };
+    let caller = call.caller();
+    let mut texts = Vec::new();
+    for Declared { name, definition, .. } in stated {
+        let all: HashMap<String, String> = definition.job.properties.clone().into_iter().collect();
+        let Some(own_ms) = OwnSettings::of_map(&all).job_timeout_ms else { continue };
+        let target = definition.target.as_deref().unwrap_or(queue);
+        if let Some(limit_ms) = call.core.shorter_job_timeout_ms(&caller, target, own_ms).await {
+            texts.push(format!(
+                "schedule {name}: the job's timeout of {own_ms} ms exceeds that of the job queue \
+                 {target}, {limit_ms} ms; raise the queue's, and give the other jobs a shorter one"
+            ));
+        }
+    }
+    texts
 }
 
 fn request(

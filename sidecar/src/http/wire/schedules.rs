@@ -63,7 +63,7 @@ pub struct OldTick {
 /// The result of a worker's list.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct DeclarationAnswer {
-    /// Sentences for the worker's log, about the schedules that have no effect.
+    /// Sentences for the worker's log, about the schedules or settings that have no effect.
     pub warnings: Vec<String>,
 }
 
