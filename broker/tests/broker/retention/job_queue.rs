@@ -2,6 +2,7 @@
 
 use waybill_protocol::deduplication::REPEATS;
 use waybill_protocol::internal::job_queue::{Definition, FIELDS, QueueRequest, Settings};
+use waybill_protocol::internal::schedules::{self, Declared, Expected, ScheduleRequest};
 use waybill_protocol::job::{JobName, JobOutcome, JobState, JobStatus, Report, status_request};
 
 use super::pins::{next_round, rebuilt};
@@ -183,4 +184,18 @@ async fn a_flood_displaces_no_result_and_no_reply_of_others() {
     fill(&rig, noisy, 100, 50).await;
     assert!(dropped(&rig).await > 0);
     assert!(status(&rig, "done").await.is_none(), "it still ages");
+}
+
+#[tokio::test]
+async fn a_schedule_outlives_the_segment_that_stored_it() {
+    let rig = rig();
+    create(&rig, &Settings::default()).await;
+    let definition = schedules::Definition::new("0 0 * * *");
+    let schedule = Box::new(Declared { name: "s".into(), definition, paused: None });
+    rig.ok(ScheduleRequest::Put { schedule, expected: Expected::Any }.command("t")).await;
+    next_round(&rig).await;
+    let rig = rebuilt(rig).await;
+    rig.broker.fire_schedules().await;
+    let ids = rig.drain_ids("t", "t").await;
+    assert!(matches!(&ids[..], [id] if id.starts_with("cron/s/")), "{ids:?}");
 }
