@@ -102,6 +102,18 @@ def test_plain_http_needs_no_library(site):
     assert queue.drain() == 1 and run.result() == 1.5
 
 
+def test_get_returns_the_job_as_put_takes_it(site):
+    site.queue().counts()
+    job = {"tag": "echo", "body": "{}", "properties": {"own": "1"}, "expireAt": 4_000_000_000_000}
+    job |= {"tenant": "acme", "uniqueKey": "key", "uniqueUntil": "started", "retries": 0}
+    job |= {"retryDelayMs": 1_000, "maxRetryDelayMs": 2_000, "retryJitterPercent": 10}
+    job |= {"jobTimeoutMs": 5_000}
+    url = f"http://{site.endpoint}/v1/queues/q/schedules/nightly"
+    urlopen(Request(url, json.dumps({"cron": DAILY, "job": job}).encode(), method="PUT")).close()
+    with urlopen(url) as response:
+        assert json.load(response)["job"] == job
+
+
 @pytest.mark.parametrize("ordered", [False, True])
 def test_a_schedule_in_code_belongs_to_its_workers(site, ordered):
     queue, ticks = scheduled(site, ordered=ordered)

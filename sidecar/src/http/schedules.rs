@@ -4,7 +4,10 @@ use std::collections::HashMap;
 
 use hyper::StatusCode;
 use serde_json::Value;
-use waybill_protocol::internal::job_queue::{OwnSettings, TENANT, UNIQUE_KEY, check_name};
+use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::internal::job_queue::{
+    OwnSettings, STARTED, TENANT, UNIQUE_KEY, UNIQUE_UNTIL, check_name,
+};
 use waybill_protocol::internal::schedules::{
     self, DEFAULT_TIMEZONE, Declaration, Declared, Definition, Expected, JobTemplate, Owner,
     PAGE_MAX, RefusalKind, ScheduleAnswer, ScheduleRequest,
@@ -191,9 +194,19 @@ fn to_wire(schedule: schedules::Schedule, has_job: bool) -> Schedule {
     Schedule { name, cron, timezone, overlap, missed, owner, paused, next, job, last_job, error }
 }
 
+/// Undoes [`template`], so that a `PUT` of the answer changes nothing.
 fn to_message(mut job: JobTemplate) -> Message {
     let tenant = job.properties.remove(TENANT);
     let unique_key = job.properties.remove(UNIQUE_KEY);
+    let own = OwnSettings::take(&mut job.properties);
+    let mut unique_until = None;
+    if unique_key.is_some() && job.properties.get(UNIQUE_UNTIL).is_some_and(|end| end == STARTED) {
+        unique_until = job.properties.remove(UNIQUE_UNTIL);
+    }
+    let mut expire_at: Option<u64> = None;
+    if job.expire_after_ms.is_none() {
+        expire_at = job.properties.remove(DEADLINE).and_then(|time| time.parse().ok());
+    }
     Message {
         body: job.body,
         body_base64: job.body_base64,
@@ -205,8 +218,15 @@ fn to_message(mut job: JobTemplate) -> Message {
         delay_ms: job.delay_ms,
         deliver_at: job.deliver_at,
         expire_after_ms: job.expire_after_ms,
+        expire_at,
         tenant,
         unique_key,
+        unique_until,
+        retries: own.retries.map(i64::unsigned_abs),
+        retry_delay_ms: own.retry_delay_ms.map(i64::unsigned_abs),
+        max_retry_delay_ms: own.max_retry_delay_ms.map(i64::unsigned_abs),
+        retry_jitter_percent: own.retry_jitter_percent.map(i64::unsigned_abs),
+        job_timeout_ms: own.job_timeout_ms.map(i64::unsigned_abs),
         ..Message::default()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Only a job queue's own group heeds them, so a sender has no say in any other group.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +62,19 @@ impl OwnSettings {
             return Self::default();
         }
         Self::read(|name| all.get(name).map(String::as_str))
+    }
+
+    /// Removes the settings from the properties of a schedule's job, and returns them.
+    #[must_use]
+    pub fn take(all: &mut BTreeMap<String, String>) -> Self {
+        let stated = &*all;
+        let own = Self::read(|name| stated.get(name).map(String::as_str));
+        for ((_, key), value) in NAMES.into_iter().zip(own.values()) {
+            if value.is_some() {
+                all.remove(key);
+            }
+        }
+        own
     }
 
     /// An invalid value counts as absent, since any client can set any property.
