@@ -39,7 +39,7 @@ pub(crate) struct ScheduleRow {
     pub(crate) after_ms: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_job: Option<LastJob>,
-    /// The planned times of the jobs that were sent since the queue last had a worker.
+    /// The planned times of the jobs that were sent since a worker was last known to have room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unattended: Vec<i64>,
 }

@@ -14,6 +14,7 @@ pub(crate) mod template;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use waybill_protocol::remoting::LeftBody;
@@ -65,13 +66,18 @@ impl Schedules {
         self.tables.lock().remove(&topic);
     }
 
-    /// Returns whether a job of this queue can begin: it has a worker, and is not paused.
+    /// Returns the latest date at which a worker of this queue had room for a job, or `i64::MIN`.
     ///
     /// `has_pullers` says whether a remoting consumer reads it, which no table of the core knows.
-    pub(crate) fn has_workers(&self, queue: &str, has_pullers: bool) -> bool {
+    /// Its pulls say nothing about its threads, so it always has room.
+    pub(crate) fn room_ms(&self, queue: &str, has_pullers: bool) -> i64 {
         let is_open =
             self.state.catalog.group(queue).is_some_and(|group| group.config.consume_enable);
-        is_open && (has_pullers || self.state.members.lock().has_other(self.state.now(), queue, ""))
+        if is_open && has_pullers {
+            return i64::MAX;
+        }
+        let reader = self.state.group_topic_by_name(queue, queue).ok().flatten();
+        reader.map_or(i64::MIN, |reader| reader.room_ms.load(Ordering::Relaxed))
     }
 
     /// Adds the schedules to a drain report as delayed messages, which every operator waits for.

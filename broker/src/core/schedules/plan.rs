@@ -7,7 +7,7 @@ use crate::rows::schedule::ScheduleRow;
 
 /// The most times that `missed: all` catches up.
 const MISSED_MAX: usize = 100;
-/// With `missed: none`, no job begins later than this for lack of a broker or of a worker.
+/// With `missed: none`, no job begins later than this for lack of a broker or of a free worker.
 const ON_TIME_MS: i64 = 5 * 60_000;
 /// A clock that goes back by more was wrong, and a schedule does not wait for it to catch up.
 pub(crate) const CORRECTION_MS: i64 = 3 * 3_600_000;
@@ -75,12 +75,13 @@ pub(crate) fn due(calendar: &Calendar, missed: Missed, after_ms: i64, now_ms: i6
 
 /// Decides the work of a schedule, with at most `jobs_max` jobs. The rest stays due.
 ///
-/// A queue without a worker still gets its job, which wakes a pool at zero. But a week without
-/// workers must not leave a week of jobs, so `missed` also applies to those that nobody has begun.
+/// A queue without a free worker still gets its job, which wakes or grows its pool. But a week like
+/// that must not leave a week of jobs, so `missed` also applies to the times since `room_ms`, when a
+/// worker last had room for any job. Earlier jobs keep their places, or a backlog would starve them.
 pub(crate) fn fire(
     mut row: ScheduleRow,
     calendar: &Calendar,
-    has_workers: bool,
+    room_ms: i64,
     jobs_max: usize,
     now_ms: i64,
 ) -> Firing {
@@ -97,21 +98,20 @@ pub(crate) fn fire(
         row.after_ms = times.get(jobs_max).map_or(now_ms, |left_ms| left_ms - 1);
         times.truncate(jobs_max);
     }
-    let mut withdrawn = Vec::new();
-    if has_workers {
-        row.unattended.clear();
-    } else {
-        row.unattended.extend(&times);
-        let surplus = match missed {
-            Missed::Latest => row.unattended.len().saturating_sub(1),
-            Missed::All => row.unattended.len().saturating_sub(MISSED_MAX),
-            Missed::None => row
-                .unattended
-                .partition_point(|time| too_late_ms(&row, *time) <= now_ms)
-                .max(row.unattended.len().saturating_sub(MISSED_MAX)),
-        };
-        withdrawn.extend(row.unattended.drain(..surplus));
-    }
+    row.unattended.retain(|time| *time >= room_ms);
+    row.unattended.extend(&times);
+    // A job with a delay replaces the others only once it is due, or none would ever be.
+    let due_jobs = row.unattended.partition_point(|time| job_due_ms(&row, *time) <= now_ms);
+    let replaced = due_jobs.saturating_sub(1);
+    let surplus = match missed {
+        Missed::Latest => replaced,
+        Missed::All => 0,
+        Missed::None => {
+            row.unattended.partition_point(|time| too_late_ms(&row, *time) <= now_ms).max(replaced)
+        }
+    };
+    let surplus = surplus.max(row.unattended.len().saturating_sub(MISSED_MAX));
+    let withdrawn = Vec::from_iter(row.unattended.drain(..surplus));
     Firing { times, skipped_from, withdrawn, row }
 }
 
@@ -135,6 +135,10 @@ pub(crate) fn of_old_tick(
 }
 
 fn too_late_ms(row: &ScheduleRow, time_ms: i64) -> i64 {
+    job_due_ms(row, time_ms).saturating_add(ON_TIME_MS)
+}
+
+fn job_due_ms(row: &ScheduleRow, time_ms: i64) -> i64 {
     let delay_ms = i64::try_from(row.definition.job.delay_ms.unwrap_or(0)).unwrap_or(i64::MAX);
-    (time_ms + ON_TIME_MS).saturating_add(delay_ms)
+    time_ms.saturating_add(delay_ms)
 }

@@ -95,8 +95,8 @@ impl Round {
         let destination = self.router.route(queue, &row.definition).await?;
         let target = jobs::target(queue, &row.definition).to_owned();
         let has_pullers = queue.broker.clients().is_read(&target, &target);
-        let has_workers = queue.core.schedules.has_workers(&target, has_pullers);
-        let firing = plan::fire(row, &calendar, has_workers, (bytes_max / bytes).max(1), now_ms);
+        let room_ms = queue.core.schedules.room_ms(&target, has_pullers);
+        let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {
             let id = template::job_id(name, *time);

@@ -180,7 +180,40 @@ async fn without_workers_the_jobs_do_not_pile_up() {
 }
 
 #[tokio::test]
-async fn with_a_busy_worker_each_time_keeps_its_job_unless_it_overlaps() {
+async fn missed_applies_while_the_only_slot_is_taken() {
+    let rig = Rig::new();
+    rig.ok(create_queue(serde_json::json!({ "concurrencyLimit": 1 }))).await;
+    rig.send("q", "long").await;
+    assert_eq!(rig.pop("q", "q", 1, DAY_MS / 4).await.len(), 1);
+    ask(&rig, put("latest", minutely(Missed::Latest))).await;
+    ask(&rig, put("none", minutely(Missed::None))).await;
+    for _ in 0..4 {
+        pass(&rig, MINUTE_MS).await;
+        rig.pop_raw(rig.pop_command("q", "q", 1, DAY_MS / 4)).await;
+    }
+    let missed = metric(&rig, "waybill_schedule_times_total{topic=\"q\",outcome=\"missed\"}");
+    assert_eq!(missed, 6.0);
+}
+
+#[tokio::test]
+async fn a_job_keeps_its_place_in_a_backlog_that_moves() {
+    let rig = rig().await;
+    for number in 0..10 {
+        rig.send("q", &format!("backlog-{number}")).await;
+    }
+    ask(&rig, put("latest", Definition::new("1,2 * * * *"))).await;
+    ask(&rig, put("none", Definition { missed: Missed::None, ..Definition::new("1 * * * *") }))
+        .await;
+    for _ in 0..10 {
+        pass(&rig, MINUTE_MS / 2).await;
+        assert_eq!(rig.pop("q", "q", 1, DAY_MS / 4).await.len(), 1);
+        pass(&rig, MINUTE_MS / 2).await;
+    }
+    assert_eq!(work(&rig).await, ["latest/08:01", "latest/08:02", "none/08:01"]);
+}
+
+#[tokio::test]
+async fn with_a_free_worker_each_time_keeps_its_job_unless_it_overlaps() {
     let rig = rig().await;
     ask(&rig, put("allow", minutely(Missed::Latest))).await;
     ask(&rig, put("skip", Definition { overlap: Overlap::Skip, ..minutely(Missed::Latest) })).await;

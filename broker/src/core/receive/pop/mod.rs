@@ -8,6 +8,7 @@ pub(crate) mod request;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -160,6 +161,9 @@ impl Poll for PopPoll<'_> {
             }
         }
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
+        if mode == Mode::Lease && has_room(&pick.batch) {
+            resolved.group_topic.room_ms.store(receiver.state.date(), Ordering::Relaxed);
+        }
         if pop.invisible_ms < LONG_LEASE_MS
             && pop.client_id.is_some()
             && !pick.batch.messages.is_empty()
@@ -368,6 +372,13 @@ impl<'a> PopPoll<'a> {
         let group_topic = Arc::clone(&resolved.group_topic);
         Wakeup::Group(GroupWakeup { group_topic, role, lite_member })
     }
+}
+
+/// Returns whether a pop has got a job, or would get one that has no tenant and no order key.
+fn has_room(batch: &LeasedBatch) -> bool {
+    !batch.messages.is_empty()
+        || !batch.is_group_limited
+        || matches!(batch.blocked, Some(Blocked::KeyLeases { .. } | Blocked::KeyRate))
 }
 
 /// Limits the receive of a failing worker. A repeated receive still gets its lost messages.
