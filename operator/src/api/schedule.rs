@@ -87,4 +87,21 @@ pub struct ScheduledJob {
     /// The time after which a job that has not begun expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expire_after: Option<Duration>,
+    /// Attempts after the first, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1_000_000))]
+    pub retries: Option<i32>,
+    /// The delay of the first retry, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_delay: Option<Duration>,
+    /// The longest delay of a retry, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_retry_delay: Option<Duration>,
+    /// The percentage by which chance may shorten a retry's delay, instead of the job queue's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 100))]
+    pub retry_jitter_percent: Option<i64>,
+    /// How long one attempt may take. The job queue's timeout applies too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_timeout: Option<Duration>,
 }

@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use waybill_admin::Error;
 use waybill_admin::jobs::Brokers;
 use waybill_admin::schedules::{self, ScheduleError};
-use waybill_protocol::internal::job_queue::TENANT;
+use waybill_protocol::internal::job_queue::{OwnSettings, TENANT};
 use waybill_protocol::internal::schedules::{
     self as wire, DEFAULT_TIMEZONE, Declaration, Declared, Definition, JobTemplate, Owner,
     RefusalKind, ScheduleRequest,
@@ -18,7 +18,7 @@ use super::status::Outcome;
 use super::{ApiError, Context, broker_of, broker_tls};
 use crate::admin::BrokerConnector;
 use crate::api::schedule::{Missed, Overlap, Schedule};
-use crate::api::{JobQueue, Reason};
+use crate::api::{Duration, JobQueue, Reason};
 
 /// The brokers of a JobQueue.
 struct Cluster {
@@ -58,9 +58,17 @@ pub(super) async fn apply(
         addresses: numbers.map(|number| hosted_logs::address(&broker, number, context)).collect(),
         connector: broker_tls::connector(&broker, context).await?,
     };
+    let stated: Result<Vec<Declared>, String> = spec.schedules.iter().map(declared).collect();
+    let stated = match stated {
+        Ok(stated) => stated,
+        Err(problem) => {
+            let message = format!("spec.schedules: {problem}");
+            return Ok(Some(Outcome { reason: Reason::InvalidSpec, message }));
+        }
+    };
     let request = ScheduleRequest::Declare(Declaration {
         owner: Owner::Operator,
-        schedules: spec.schedules.iter().map(declared).collect(),
+        schedules: stated,
         is_start: true,
         tick: None,
     });
@@ -86,10 +94,18 @@ pub(super) async fn apply(
     Ok(Some(Outcome { reason, message: format!("spec.schedules: {problem}") }))
 }
 
-fn declared(schedule: &Schedule) -> Declared {
+fn declared(schedule: &Schedule) -> Result<Declared, String> {
     let Schedule { name, cron, timezone, overlap, missed, paused, job } = schedule.clone();
     let mut properties = job.properties;
     properties.extend(job.tenant.map(|tenant| (TENANT.to_owned(), tenant)));
+    let own = OwnSettings {
+        retries: job.retries.map(i64::from),
+        retry_delay_ms: job.retry_delay.map(Duration::millis),
+        max_retry_delay_ms: job.max_retry_delay.map(Duration::millis),
+        retry_jitter_percent: job.retry_jitter_percent,
+        job_timeout_ms: job.job_timeout.map(Duration::millis),
+    };
+    properties.extend(own.to_properties().map_err(|why| format!("schedule {name}: {why}"))?);
     let definition = Definition {
         cron,
         timezone: timezone.unwrap_or_else(|| DEFAULT_TIMEZONE.to_owned()),
@@ -113,5 +129,5 @@ fn declared(schedule: &Schedule) -> Declared {
         },
         target: None,
     };
-    Declared { name, definition, paused }
+    Ok(Declared { name, definition, paused })
 }

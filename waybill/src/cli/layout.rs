@@ -58,7 +58,13 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
     ),
     (
         &["schedule create", "schedule update"],
-        &[("The job", "body tag property tenant unique-key message-group priority expire-after")],
+        &[
+            ("The job", "body tag property tenant unique-key message-group priority expire-after"),
+            (
+                "Instead of the job queue's settings",
+                "retries retry-delay max-retry-delay retry-jitter-percent job-timeout",
+            ),
+        ],
     ),
     (
         &["work"],

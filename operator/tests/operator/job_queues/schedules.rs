@@ -14,7 +14,7 @@ async fn the_brokers_have_the_schedules_of_the_resource_and_no_earlier_ones() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     let list = || ask(&broker, ScheduleRequest::List { after: None, max: 10 });
-    let job = json!({ "tag": "report", "tenant": "acme", "expireAfter": "1h" });
+    let job = json!({ "tag": "report", "tenant": "acme", "expireAfter": "1h", "retryDelay": "2s" });
     let nightly = json!({ "name": "nightly", "cron": "30 2 * * *", "overlap": "Skip", "job": job });
     let resting = json!({ "name": "resting", "cron": "0 0 1 * *", "paused": true });
     let (reason, message) = apply(&rig, json!({ "schedules": [nightly, resting] })).await;
@@ -23,6 +23,7 @@ async fn the_brokers_have_the_schedules_of_the_resource_and_no_earlier_ones() {
     assert_eq!(first.definition.overlap, Overlap::Skip);
     assert_eq!(first.definition.job.expire_after_ms, Some(3_600_000));
     assert_eq!(first.definition.job.properties["tenant"], "acme");
+    assert_eq!(first.definition.job.properties["WAYBILL_RETRY_DELAY_MS"], "2000");
     assert!(second.paused && !first.paused);
 
     let never = json!({ "name": "never", "cron": "0 0 30 2 *" });

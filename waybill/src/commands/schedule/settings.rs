@@ -1,7 +1,9 @@
 //! The options that define a schedule.
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
-use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
+use waybill_protocol::internal::job_queue::{OwnSettings, TENANT, UNIQUE_KEY};
 use waybill_protocol::internal::schedules::Definition;
 
 use crate::failure::Failure;
@@ -46,6 +48,21 @@ pub(super) struct SettingArgs {
     /// Each job expires this long after it was sent: 30s, 1h30m, 2d
     #[arg(long, value_name = "DURATION")]
     expire_after: Option<String>,
+    /// Their attempts after the first, instead of the job queue's
+    #[arg(long, value_name = "N")]
+    retries: Option<String>,
+    /// The delay of their first retry
+    #[arg(long, value_name = "DURATION")]
+    retry_delay: Option<String>,
+    /// The longest delay of their retries
+    #[arg(long, value_name = "DURATION")]
+    max_retry_delay: Option<String>,
+    /// Shorten the delays of their retries by a random part of up to this percentage
+    #[arg(long, value_name = "N")]
+    retry_jitter_percent: Option<String>,
+    /// How long each of their attempts may take; the job queue's timeout applies too
+    #[arg(long, value_name = "DURATION")]
+    job_timeout: Option<String>,
 }
 
 impl SettingArgs {
@@ -86,6 +103,32 @@ impl SettingArgs {
                 job.properties.insert(name.to_owned(), value.clone());
             }
         }
+        self.apply_own(&mut job.properties)
+    }
+
+    /// Changes the settings that the jobs have instead of their queue's.
+    fn apply_own(&self, properties: &mut BTreeMap<String, String>) -> Result<(), Failure> {
+        let mut own = OwnSettings::take(properties);
+        for (option, given, setting) in [
+            ("--retries", &self.retries, &mut own.retries),
+            ("--retry-jitter-percent", &self.retry_jitter_percent, &mut own.retry_jitter_percent),
+        ] {
+            change(setting, given.as_deref(), |text| {
+                text.parse().map_err(|_| format!("{option} is {text:?}, expected a number from 0"))
+            })?;
+        }
+        for (option, given, setting) in [
+            ("--retry-delay", &self.retry_delay, &mut own.retry_delay_ms),
+            ("--max-retry-delay", &self.max_retry_delay, &mut own.max_retry_delay_ms),
+            ("--job-timeout", &self.job_timeout, &mut own.job_timeout_ms),
+        ] {
+            change(setting, given.as_deref(), |text| {
+                let duration =
+                    quantity::duration(text).map_err(|why| format!("{option}: {why}"))?;
+                Ok(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
+            })?;
+        }
+        properties.extend(own.to_properties().map_err(Failure::usage)?);
         Ok(())
     }
 }
