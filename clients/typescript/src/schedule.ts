@@ -137,6 +137,7 @@ export async function keepDeclared(
   schedules: Map<string, Declared>,
   signal: AbortSignal,
   isDraining: () => boolean,
+  onTried: () => void,
 ): Promise<void> {
   let stated: Declared[] | undefined;
   let logged: string[] = [];
@@ -159,6 +160,7 @@ export async function keepDeclared(
     }
     for (const warning of warnings) if (!logged.includes(warning)) queue.connection.warn(warning);
     logged = warnings;
+    onTried();
     await pause(pauseMs, signal);
   }
 }

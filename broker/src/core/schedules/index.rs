@@ -215,6 +215,11 @@ impl Index {
         }
     }
 
+    /// Returns whether a worker that has a schedule may still run.
+    pub(crate) fn is_confirmed(&self, name: &str, now_ms: i64) -> bool {
+        self.confirmations.get(name).is_some_and(|ms| now_ms <= *ms + LIST_GAP_MS)
+    }
+
     /// Returns whether lists differ from a schedule, and its last worker has missed a list.
     pub(crate) fn is_abandoned(&self, name: &str, now_ms: i64) -> bool {
         let Some(doubt) = self.doubts.get(name) else { return false };

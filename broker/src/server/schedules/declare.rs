@@ -42,6 +42,10 @@ pub(super) async fn apply(
     for name in absent {
         if list.owner == Owner::Code {
             queue.table.index().doubt(&name, None, list.is_start, queue.broker.now());
+            let is_confirmed = queue.table.index().is_confirmed(&name, queue.broker.now());
+            if list.is_start && !is_confirmed {
+                Box::pin(withdraw_unattended(queue, &name)).await?;
+            }
         } else {
             queue.table.write(&[(name, None)], Admit::Deletion)?;
             answer.changed = true;
@@ -83,6 +87,23 @@ async fn state_one(
         answer.changed = true;
     }
     queue.table.index().confirm(name, queue.broker.now());
+    Ok(())
+}
+
+/// Cancels the jobs that have woken a pool at zero, whose code no longer has their schedule.
+async fn withdraw_unattended(queue: &Queue<'_>, name: &str) -> Result<(), BrokerError> {
+    let Some(row) = queue.table.read(name).await? else { return Ok(()) };
+    let target = jobs::target(queue, &row.definition);
+    let room_ms = jobs::room_ms(queue, target);
+    let mut ids = Vec::new();
+    for time in &row.unattended {
+        if *time >= room_ms {
+            ids.push(template::job_id(name, *time));
+        }
+    }
+    if !ids.is_empty() {
+        jobs::find(queue.broker, target, ids, true).await;
+    }
     Ok(())
 }
 

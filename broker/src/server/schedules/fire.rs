@@ -94,8 +94,7 @@ impl Round {
         let calendar = calendar.map_err(BrokerError::Illegal)?;
         let destination = self.router.route(queue, &row.definition).await?;
         let target = jobs::target(queue, &row.definition).to_owned();
-        let has_pullers = queue.broker.clients().is_read(&target, &target);
-        let room_ms = queue.core.schedules.room_ms(&target, has_pullers);
+        let room_ms = jobs::room_ms(queue, &target);
         let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {

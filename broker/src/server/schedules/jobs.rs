@@ -60,6 +60,12 @@ pub(super) fn target<'a>(queue: &'a Queue<'_>, definition: &'a Definition) -> &'
     definition.target.as_deref().unwrap_or(queue.name())
 }
 
+/// Returns the latest date at which a worker of a job queue had room for a job.
+pub(super) fn room_ms(queue: &Queue<'_>, target: &str) -> i64 {
+    let has_pullers = queue.broker.clients().is_read(target, target);
+    queue.core.schedules.room_ms(target, has_pullers)
+}
+
 /// Returns the writable message queues of a topic, sorted by broker.
 async fn write_queues(broker: &Broker, topic: &str) -> Result<Vec<(String, i32)>, BrokerError> {
     let (mut places, are_all) = peer::locate(broker, topic).await;

@@ -77,6 +77,16 @@ async fn the_last_list_before_a_pool_at_zero_does_not_undo_a_rollout() {
 }
 
 #[tokio::test]
+async fn a_pool_at_zero_runs_no_job_of_a_schedule_that_its_new_code_lacks() {
+    let rig = rig().await;
+    let old = [("kept", "0 9 * * *"), ("removed", "0 9 * * *")];
+    state(&rig, true, &old).await;
+    pass(&rig, 61 * MINUTE_MS).await;
+    state(&rig, true, &old[..1]).await;
+    assert_eq!(work(&rig).await, ["kept/09:00"]);
+}
+
+#[tokio::test]
 async fn a_schedule_has_one_owner() {
     let rig = rig().await;
     let by_operator =

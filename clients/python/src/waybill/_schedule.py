@@ -110,7 +110,10 @@ async def declare(channel: Channel, schedules: Mapping[str, Fields], **more: Any
 
 
 async def keep_declared(
-    channel: Channel, schedules: Mapping[str, Fields], is_draining: Callable[[], bool]
+    channel: Channel,
+    schedules: Mapping[str, Fields],
+    is_draining: Callable[[], bool],
+    has_tried: asyncio.Event,
 ) -> None:
     """Repeats a worker's list. An empty one matters too: it ends the schedules of older code.
 
@@ -137,6 +140,7 @@ async def keep_declared(
             if warning not in logged:
                 log.warning("%s", warning)
         logged = warnings
+        has_tried.set()
         await asyncio.sleep(pause_s)
         if is_draining():
             return

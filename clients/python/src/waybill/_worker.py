@@ -22,6 +22,7 @@ from ._session import Keeper
 from ._wire import log
 
 RECEIVERS_MAX = 8
+FIRST_LIST_S = 1
 STOP_GRACE_S, BEFORE_END_S = 10, 15
 EARLY_STOPS_MAX = 1000
 SLOW_OUTCOME_S, SLOW_OUTCOMES_MAX = 1, 1000
@@ -138,12 +139,19 @@ class Worker:
         await self._open(math.inf)
         # Python shows only warnings until an application configures its logging.
         level = logging.INFO if log.hasHandlers() else logging.WARNING
+        first_lists: list[asyncio.Event] = []
         for feed in self._feeds:
             log.log(
                 level, "worker %s works on queue %s", feed.session.name, feed.channel.queue.name
             )
             schedules = feed.registry.schedules
-            self._spawn(keep_declared(feed.channel, schedules, lambda: self._is_draining))
+            tried = asyncio.Event()
+            first_lists.append(tried)
+            self._spawn(keep_declared(feed.channel, schedules, lambda: self._is_draining, tried))
+        # The first list cancels the waiting jobs of schedules that this code no longer has.
+        with contextlib.suppress(asyncio.TimeoutError):
+            for tried in first_lists:
+                await asyncio.wait_for(tried.wait(), FIRST_LIST_S)
         for session, slots in self._receiver.slots_by_session.items():
             for _ in range(min(math.ceil(slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
                 self._spawn(self._receiver.run(session))

@@ -23,6 +23,7 @@ const EXIT_MS = 2000;
 const REPORT_WAIT_MS = 1000;
 const STOP_BEFORE_END_MS = 15_000;
 const REFRESH_INTERVAL_MS = 300_000;
+const FIRST_LIST_MS = 1000;
 const IDLE_WAIT_MS_MIN = 100;
 const JOB_TIMEOUT_PROPERTY = "WAYBILL_JOB_TIMEOUT_MS";
 const RELEASE: Outcome = ["nack", { count: false, delayMs: 0 }];
@@ -131,11 +132,17 @@ export class Worker {
     this.#runner = this.#newRunner(keeper);
     await this.#runner.start();
     if (this.#state !== "starting") return;
-    for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
     const isDraining = () => this.#state === "draining" || this.#state === "stopping";
-    for (const { queue, definitions } of this.#sources) {
-      keepDeclared(queue, definitions.schedules, signal, isDraining).catch(this.#fail);
-    }
+    const firstLists = this.#sources.map(
+      ({ queue, definitions }) =>
+        new Promise<void>((onTried) => {
+          keepDeclared(queue, definitions.schedules, signal, isDraining, onTried).catch(this.#fail);
+        }),
+    );
+    // The first list cancels the waiting jobs of schedules that this code no longer has.
+    await Promise.race([Promise.all(firstLists), pause(FIRST_LIST_MS, signal)]);
+    if (this.#state !== "starting") return;
+    for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
     while (!signal.aborted) {
       await pause(REFRESH_INTERVAL_MS, signal);
       for (const { queue } of this.#sources) void queue.refreshSettings(signal);
