@@ -24,6 +24,7 @@ mod rollouts;
 mod scaler_keys;
 mod scalers;
 mod scaling;
+mod strategy;
 mod survey;
 mod symptoms;
 mod template_mistakes;

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::marks::{Edits, Marks};
 use super::plan::{Stage, Worker};
+use super::strategy::MaxUnavailable;
 use super::symptoms::{Symptoms, deleted_ms};
 use super::{WorkloadKey, exits};
 use crate::api::{QUEUE_LABEL, patching};
@@ -88,6 +89,7 @@ pub(super) struct Scale {
     pub(super) replicas: usize,
     /// Whether it may have pods in several ReplicaSets.
     pub(super) is_rolling: bool,
+    pub(super) max_unavailable: MaxUnavailable,
     /// Whether it names the namespace of the groups.
     pub(super) names_home: bool,
     /// The reason why the API server rejects its pods.
@@ -360,6 +362,7 @@ async fn deployment(
     let scale = Scale {
         replicas: usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0),
         is_rolling: is_unseen || has_old_pods,
+        max_unavailable: MaxUnavailable::of(&spec),
         names_home,
         rejection: failure.and_then(|failure| failure.message.clone()),
         progress_deadline_ms: i64::from(deadline_s) * 1_000,

@@ -9,6 +9,7 @@ use super::super::plan::{Policy, Sample, Stage, Worker};
 use super::super::pods::{GROUP_NAMESPACE, ObservedWorkload};
 use super::super::residents::Residents;
 use super::super::scalers::Scalers;
+use super::super::strategy::MaxUnavailable;
 use super::super::symptoms::Absences;
 use super::super::tracker::has_name_conflict;
 use super::rollout::set_aside_new_pods;
@@ -125,12 +126,14 @@ impl Facts<'_> {
             is_on_trial: is_own && self.is_on_trial,
             cramped_pod: cramped.map(|pod| pod.name.clone()),
             pods_set_aside: 0,
+            max_unavailable: MaxUnavailable::default(),
             is_order_unknown: self.has_new_costs,
             has_starting_pod: self.observed.own_pods().any(|worker| self.is_starting(worker)),
         };
         if self.observed.scale.is_rolling {
             let set_aside = if is_own { set_aside_new_pods(&mut situation.pods) } else { None };
             situation.pods_set_aside = set_aside.unwrap_or(0);
+            situation.max_unavailable = self.observed.scale.max_unavailable;
             situation.is_order_unknown |= set_aside.is_none();
         }
         situation

@@ -7,6 +7,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use waybill_schedule::{KnownSize, WaitingJobs};
 
 use super::super::plan::Stage;
+use super::super::strategy::MaxUnavailable;
 use super::rule::{Bounds, Decision, Pod, Role, Situation, decide};
 
 /// Seconds in which every start, exit and removal of the model has ended.
@@ -231,6 +232,7 @@ impl World {
             is_on_trial: false,
             cramped_pod: None,
             pods_set_aside: 0,
+            max_unavailable: MaxUnavailable::default(),
             is_order_unknown: self.count(is_marked_now) > 0,
             has_starting_pod: self
                 .count(|it| it.seen.stage == Stage::Pending && it.seen.role == Role::Serving)

@@ -9,6 +9,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use waybill_schedule::WaitingJobs;
 
 use super::super::plan::Stage;
+use super::super::strategy::MaxUnavailable;
 use super::rollout::set_aside_new_pods;
 use super::rule::{Bounds, Decision, Pod, Role, Situation, decide};
 
@@ -213,6 +214,7 @@ impl World {
             is_on_trial: self.is_on_trial,
             cramped_pod: cramped.map(|pod| pod.seen.name.clone()),
             pods_set_aside: set_aside.unwrap_or(0),
+            max_unavailable: MaxUnavailable::default(),
             is_order_unknown: is_rolling && set_aside.is_none(),
             has_starting_pod: starting.any(|pod| !pod.seen.is_connected && age_s(pod) < STARTING_S),
         }

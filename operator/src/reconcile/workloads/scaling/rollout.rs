@@ -31,13 +31,16 @@ pub(super) fn set_aside_new_pods(pods: &mut Vec<Pod>) -> Option<usize> {
 
 /// Returns the fewest replicas that leave the old ReplicaSet `wanted` pods, or all that it has.
 ///
-/// A Deployment divides its replicas and its surge in proportion to the ReplicaSets' sizes.
+/// A Deployment divides its replicas and its surge in proportion to the ReplicaSets' sizes. It
+/// then shrinks the old one to the replicas less `maxUnavailable`, even if no new pod is ready.
 pub(super) fn replicas_for_old_pods(now: &Situation, wanted: usize) -> usize {
     let old = now.pods.iter().filter(|pod| pod.role != Role::Terminating).count();
     let all = old + now.pods_set_aside;
     let surge = usize::from(all > now.replicas);
     let share = (wanted.min(old) * all).div_ceil(old.max(1)).saturating_sub(surge);
-    share.clamp(wanted, now.replicas.max(wanted))
+    let most = now.replicas.max(wanted);
+    let is_enough = |replicas: &usize| now.max_unavailable.pods_kept(*replicas) >= wanted.min(old);
+    (share.max(wanted)..most).find(is_enough).unwrap_or(most)
 }
 
 /// The attempts to free resources for a new pod.
@@ -75,5 +78,37 @@ impl Room {
     pub(super) fn record_deletion(&mut self, now_ms: i64) {
         self.deletions += 1;
         self.next_ms = now_ms + PAUSE_MS;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::super::strategy::MaxUnavailable;
+    use super::*;
+
+    #[test]
+    fn a_stopped_rollout_shrinks_only_as_far_as_its_strategy_keeps_the_wanted_pods() {
+        for (surge, unavailable, old, new, wanted, replicas) in [
+            (json!(1), json!(0), 10, 1, 1, 1),
+            (json!(1), json!(1), 9, 2, 1, 2),
+            (json!(1), json!(1), 9, 2, 2, 3),
+            (json!(0), json!(2), 8, 2, 1, 3),
+            (json!(1), json!("10%"), 9, 2, 1, 1),
+            (json!(1), json!(9), 1, 10, 1, 10),
+        ] {
+            let rolling = json!({ "maxSurge": surge, "maxUnavailable": unavailable });
+            let strategy = json!({ "rollingUpdate": rolling });
+            let spec = json!({ "selector": {}, "template": {}, "strategy": strategy });
+            let now = Situation {
+                replicas: 10,
+                pods: vec![Pod { is_outdated: true, ..Pod::default() }; old],
+                pods_set_aside: new,
+                max_unavailable: MaxUnavailable::of(&serde_json::from_value(spec).unwrap()),
+                ..Situation::default()
+            };
+            assert_eq!(replicas_for_old_pods(&now, wanted), replicas, "{rolling}");
+        }
     }
 }

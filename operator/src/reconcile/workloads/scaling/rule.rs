@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_schedule::WaitingJobs;
 
 use super::super::plan::Stage;
+use super::super::strategy::MaxUnavailable;
 use super::rollout::{Room, replicas_for_old_pods};
 
 /// The time for which a terminating pod without a job counts against the maximum. One that ignores
@@ -68,7 +69,7 @@ pub(super) struct Pod {
 }
 
 /// A workload at one moment.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Situation {
     pub(super) now_ms: i64,
     pub(super) replicas: usize,
@@ -84,6 +85,8 @@ pub(super) struct Situation {
     pub(super) cramped_pod: Option<String>,
     /// The new pods of a rollout that `pods` lacks, because none of them works.
     pub(super) pods_set_aside: usize,
+    /// The old pods that such a rollout removes all the same. It is zero outside one.
+    pub(super) max_unavailable: MaxUnavailable,
     /// Whether `pods` does not tell which would leave first: a rollout divides a scale-down among
     /// several ReplicaSets, or a cost has been lowered since they were read.
     pub(super) is_order_unknown: bool,
