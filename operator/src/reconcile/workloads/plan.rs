@@ -330,9 +330,10 @@ mod tests {
             let clients = [(id.to_owned(), client())].into();
             sample.add(&GroupDetail { clients, ..Default::default() });
         }
+        sample.add_jobs("a@1+audio@session", &client(), 0);
         let workers = [worker("a", &[])];
         let load = super::super::residents::Residents::of(&workers, &sample).load(&workers[0]);
-        assert_eq!((load.jobs, load.slots), (3, 8));
+        assert_eq!((load.jobs, load.slots), (4, 8));
     }
 
     #[test]

@@ -57,8 +57,9 @@ impl Residents {
             let sidecar_pod = client.address.and_then(|address| by_address.get(&address));
             sum.uses_own_sidecar |= load.uses_own_sidecar && sidecar_pod == Some(&pod);
             // A client is listed twice if only some brokers know its address, and a worker with
-            // several queues has a client for each, all with the same slots.
-            if counted.insert(worker_of(&client.id)) {
+            // several queues has a client for each, all with the same slots. Those of queues that
+            // do not name the workload are sampled without slots.
+            if load.slots > 0 && counted.insert(worker_of(&client.id)) {
                 sum.slots = sum.slots.saturating_add(load.slots);
             }
         }
