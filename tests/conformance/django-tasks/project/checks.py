@@ -10,6 +10,7 @@ import time
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
+from unittest import mock
 
 import waybill
 from asgiref.sync import sync_to_async
@@ -60,6 +61,18 @@ def listen(case, signal, receiver):
 
     signal.connect(receive)
     case.addCleanup(signal.disconnect, receive)
+
+
+class Pods(TestCase):
+    def test_all_queues_have_the_namespace_of_the_pod_from_the_start(self):
+        def backend(**options):
+            # A timeout of its own gives it a client of its own.
+            options["timeout"] = settings.LIMIT_S + 1
+            return Backend("default", {"QUEUES": ["default", "reports"], "OPTIONS": options})
+
+        with mock.patch.dict(os.environ, WAYBILL_QUEUE="staging%reports"):
+            sent = backend().enqueue(echo, [], {})
+        self.assertEqual(backend(namespace="staging").get_result(sent.id).status, "READY")
 
 
 class Results(TestCase):

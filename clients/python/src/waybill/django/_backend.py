@@ -65,6 +65,9 @@ class Backend(BaseTaskBackend):
                 f"that is PostgreSQL, not {self._database!r}"
             )
         self._client = shared_client(**{it: options[it] for it in options if it in CLIENT_OPTIONS})
+        # Queues are declared at their first use, which is too late for tasks sent before it.
+        for name in self.queues:
+            self._client._follow_pod(name)
         self._settings = {it: options[it] for it in options if it in QUEUE_OPTIONS}
         self._retries: int = self._settings.pop("retries", None) or 0
         if self._retries > QUEUE_RETRIES:
