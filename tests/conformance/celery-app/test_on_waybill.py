@@ -2,6 +2,7 @@
 
 import json
 import signal
+import sys
 
 import kombu
 import pytest
@@ -10,7 +11,7 @@ import waybill
 from celery import chord, group
 from celery_site import Deployment, Waybill, error_of, get
 from forwarder import Forwarder
-from harness import LIMIT_S, ports
+from harness import LIMIT_S, ROOT, command, ports
 from harness.waiting import until
 from kombu.exceptions import OperationalError
 from shop import add, gated, note, resume, total
@@ -155,6 +156,18 @@ def test_an_application_ignores_the_bindings_of_one_in_another_namespace(server)
         app.send_task("shop.add", exchange="media", routing_key="video.new")
     names = {queue["name"] for queue in server.admin("queue list")}
     assert names == {"ours%videos", "theirs%clips"}
+
+
+def test_only_celerys_own_programs_take_the_namespace_of_their_pod(place, server, redis):
+    site, pod = Deployment(*place, f"{server.url}/staging", redis), "staging%videos"
+    site.settings["broker"] = server.url
+    site.worker("-P solo", WAYBILL_QUEUE=pod)
+    assert get(add.apply_async([1, 1], queue="videos")) == 2
+    assert site.start("ping", "inspect ping -d w1@shop -t 10", WAYBILL_QUEUE=pod).wait() == 0
+    code = f"import celery, waybill.celery; celery.Celery(broker={server.url!r}).send_task('t')"
+    variables = {"PYTHONPATH": ROOT / "clients/python/src", "WAYBILL_QUEUE": pod}
+    command.run(sys.executable, "-c", code, env=variables)
+    assert {queue["name"] for queue in server.admin("queue list")} == {pod, "celery"}
 
 
 def test_ends_that_no_worker_saw(site, server):

@@ -2,6 +2,7 @@
 
 import functools
 import os
+import sys
 import threading
 from typing import Any
 from urllib.parse import quote
@@ -126,8 +127,17 @@ def shared_server(_process: int, **settings: Any) -> Server:
         )
     client = Client(**settings)
     client._ca_setting = 'broker_use_ssl["ca_certs"]'
-    client._follow_pod(pod_queue()[1])
+    if is_celery_program():
+        client._follow_pod(pod_queue()[1])
     return Server(client)
+
+
+def is_celery_program() -> bool:
+    """Returns whether this is a worker, or a `celery` command such as beat or a probe's ping.
+
+    Another program in a labelled pod may send tasks that have nothing to do with the pod's queue.
+    """
+    return "celery.bin.celery" in sys.modules or "celery.apps.worker" in sys.modules
 
 
 def is_waybill(connection: Any) -> bool:
