@@ -727,9 +727,6 @@ spec:
                     triedTemplate:
                       description: A hash of the last pod template that needs no trial.
                       type: string
-                    waitsForWorkers:
-                      description: Whether new pods are ready only once their worker has connected.
-                      type: boolean
                   required:
                     - deployment
                     - desiredReplicas
@@ -737,7 +734,6 @@ spec:
                     - readyReplicas
                     - reason
                     - triedTemplate
-                    - waitsForWorkers
                   type: object
                 waitReason:
                   description: "The reason for which most of those jobs wait, such as `slots` or `no_consumer`."

@@ -21,6 +21,8 @@ spec:
   template:
     metadata:
       labels: {waybill.dev/queue: videos}
+      # A release whose worker does not connect then stops, and the old pods go on.
+      annotations: {waybill.dev/wait-for-worker: "true"}
     spec:
       containers:
         - name: worker

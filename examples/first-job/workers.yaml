@@ -20,7 +20,7 @@ spec:
   template:
     metadata:
       labels: {waybill.dev/queue: greetings}
-      # This makes even the first pod unready until its worker has connected.
+      # A release whose worker does not connect then stops, and the old pods go on.
       annotations: {waybill.dev/wait-for-worker: "true"}
     spec:
       containers:

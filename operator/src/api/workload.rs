@@ -110,8 +110,6 @@ pub struct PoolStatus {
     pub message: String,
     /// A hash of the last pod template that needs no trial.
     pub tried_template: String,
-    /// Whether new pods are ready only once their worker has connected.
-    pub waits_for_workers: bool,
 }
 
 /// The route of a web application that takes jobs.

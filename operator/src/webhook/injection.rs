@@ -48,7 +48,7 @@ pub(super) async fn injected(
         Imports::read(&pod, namespace, &context.client),
     );
     let mut sidecar = sidecar(&proxy, namespace, &pod, ports, &ranges, context)?;
-    if queue::waits_for_worker(&pod, namespace, group.as_ref())? {
+    if queue::waits_for_worker(&pod)? {
         sidecar.wait_for_worker(ports);
     }
     if pod_containers(&pod).any(is_mesh_proxy) {

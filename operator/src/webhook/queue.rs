@@ -28,23 +28,13 @@ pub(super) fn is_replica(pod: &Value, namespace: &str, group: &ConsumerGroup) ->
 
 /// Returns whether the pod is to be unready until a worker has connected to its sidecar.
 ///
-/// A labelled pod may only send, or work through a shared Proxy, and would then never be ready. So
-/// by default, the operator must have seen that the pods of its Deployment do connect. An injected
-/// worker has a probe of its own.
-pub(super) fn waits_for_worker(
-    pod: &Value,
-    namespace: &str,
-    group: Option<&ConsumerGroup>,
-) -> Result<bool, String> {
+/// A labelled pod may only send, work through a shared Proxy, or connect only as a leader, and would
+/// then never be ready. From outside it looks like a broken release, so only its author can say.
+pub(super) fn waits_for_worker(pod: &Value) -> Result<bool, String> {
     match pod["metadata"]["annotations"][WAIT_FOR_WORKER].as_str() {
         Some("true") => Ok(true),
-        Some("false") => Ok(false),
+        Some("false") | None => Ok(false),
         Some(text) => Err(format!("{WAIT_FOR_WORKER} is {text:.20}: use true or false")),
-        None => Ok(group.is_some_and(|group| {
-            group.pool().is_some_and(|pool| pool.waits_for_workers)
-                && is_replica(pod, namespace, group)
-                && !asks_for_worker(pod)
-        })),
     }
 }
 

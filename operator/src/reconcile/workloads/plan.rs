@@ -46,8 +46,6 @@ pub(super) struct Load {
     /// 0 if they are unlimited.
     pub(super) slots: u64,
     pub(super) is_connected: bool,
-    /// Whether it is connected to a sidecar in its own pod.
-    pub(super) uses_own_sidecar: bool,
 }
 
 /// The holders that the brokers of a workload's groups report at one moment.
@@ -78,8 +76,6 @@ impl Sample {
             let load = self.add_jobs(id, client, detail.now);
             load.slots = load.slots.max(client.slots.unwrap_or(0) as u64);
             load.is_connected |= client.member;
-            let is_local = client.address.is_some_and(|own| own.ip().to_canonical().is_loopback());
-            load.uses_own_sidecar |= client.member && is_local && client.sidecar.is_some();
         }
     }
 

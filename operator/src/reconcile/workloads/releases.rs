@@ -12,8 +12,6 @@ use crate::api::PoolStatus;
 pub(super) struct Releases {
     /// The hash of the last pod template that needs no trial.
     pub(super) tried: String,
-    /// Whether a worker has been connected to the sidecar of every pod at once.
-    pub(super) waits_for_workers: bool,
 }
 
 impl Releases {
@@ -23,12 +21,11 @@ impl Releases {
     /// operator would start a pod in every pool at zero.
     pub(super) fn resume(status: Option<&PoolStatus>, workload: &ObservedWorkload) -> Self {
         if let Some(status) = status {
-            let tried = status.tried_template.clone();
-            return Self { tried, waits_for_workers: status.waits_for_workers };
+            return Self { tried: status.tried_template.clone() };
         }
         let has_started = workload.staying_pods().any(|pod| pod.stage == Stage::Ready);
         if has_started || workload.scale.replicas == 0 {
-            return Self { tried: workload.template.hash.clone(), waits_for_workers: false };
+            return Self { tried: workload.template.hash.clone() };
         }
         Self::default()
     }
@@ -44,9 +41,6 @@ impl Releases {
         residents: &Residents,
         now_ms: i64,
     ) {
-        let connects = |pod: &Worker| residents.load(pod).uses_own_sidecar;
-        self.waits_for_workers |=
-            workload.staying_pods().next().is_some() && workload.staying_pods().all(connects);
         // The brokers cannot tell the pod of every kind of consumer, so a ready pod passes too.
         let deadline_ms = workload.scale.progress_deadline_ms;
         let has_lasted = |pod: &Worker| pod.start_ms.is_some_and(|ms| now_ms - ms >= deadline_ms);

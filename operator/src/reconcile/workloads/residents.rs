@@ -53,9 +53,6 @@ impl Residents {
             let sum = all.pods.entry(pod.to_owned()).or_default();
             sum.jobs = sum.jobs.saturating_add(load.jobs);
             sum.is_connected |= load.is_connected;
-            // Behind a mesh, the clients of a shared Proxy seem to come from loopback too.
-            let sidecar_pod = client.address.and_then(|address| by_address.get(&address));
-            sum.uses_own_sidecar |= load.uses_own_sidecar && sidecar_pod == Some(&pod);
             // A client is listed twice if only some brokers know its address, and a worker with
             // several queues has a client for each, all with the same slots. Those of queues that
             // do not name the workload are sampled without slots.

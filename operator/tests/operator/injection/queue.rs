@@ -146,30 +146,19 @@ async fn a_deletion_is_announced_to_labelled_workers_without_a_hook_of_their_own
 }
 
 #[tokio::test]
-async fn only_pods_of_a_deployment_whose_workers_have_connected_wait_for_theirs() {
+async fn only_a_pod_that_asks_for_it_waits_for_its_worker() {
     let webhook = Webhook::new(json!({}));
     webhook.put_queue(json!({ "workload": { "name": "renders" } }));
-    for (proved_by, owner, choice, waits) in [
-        ("default/renders", "renders-6f56", None, true),
-        ("default/renders", "renders-6f56", Some("false"), false),
-        ("default/renders", "renders-web-6f56", None, false),
-        ("default/earlier", "renders-6f56", None, false),
-        ("default/earlier", "others-6f56", Some("true"), true),
-    ] {
-        let pool = json!({
-            "deployment": proved_by, "desiredReplicas": 1, "readyReplicas": 1, "message": "",
-            "reason": "WorkersConnected", "triedTemplate": "", "waitsForWorkers": true,
-        });
-        let status = json!({ "pool": pool });
-        webhook.rig.rig.api.edit("consumergroups", "renders", |group| group["status"] = status);
+    for (choice, waits) in [(None, false), (Some("false"), false), (Some("true"), true)] {
         let mut pod = labelled("renders");
-        pod["metadata"]["ownerReferences"] = json!([{ "kind": "ReplicaSet", "name": owner }]);
+        let owner = json!({ "kind": "ReplicaSet", "name": "renders-6f56" });
+        pod["metadata"]["ownerReferences"] = json!([owner]);
         if let Some(choice) = choice {
             pod["metadata"]["annotations"]["waybill.dev/wait-for-worker"] = json!(choice);
         }
         let (plain, _) = webhook.ask("default", &pod).await;
         let path = &plain["spec"]["initContainers"][0]["readinessProbe"]["httpGet"]["path"];
-        assert_eq!(path == "/healthz?worker=connected", waits, "{proved_by} {owner} {choice:?}");
+        assert_eq!(path == "/healthz?worker=connected", waits, "{choice:?}");
         assert_eq!(
             webhook.ask("default", &plain).await.0,
             plain,

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use k8s_openapi::jiff::Timestamp;
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
-use waybill_operator::admin::{BrokerConnector, Connection, Limits};
 use waybill_operator::api::{ConsumerGroup, Reason};
 use waybill_operator::reconcile::reconcile_job_queue;
-use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::codes::{request, response};
 
 use super::{COST, Farm, owners, pod};
 use crate::rig::{GROUPS, START_MS, resource, unused_address};
@@ -34,22 +32,6 @@ impl Farm {
              pollTime=0 bornTime=0 initMode=0 clientId={pod}@1@0"
         );
         self.call(0, request::POP_MESSAGE, &fields).await;
-    }
-
-    /// Plays a sidecar on loopback, to which the pod's worker has connected from `address`.
-    async fn connect_from(&self, pod: &str, address: &str) -> Connection {
-        self.connect(pod).await;
-        let client = format!("{pod}@1@0");
-        let body = json!({
-            "sidecarId": pod, "alive": [client], "gone": [], "left": [],
-            "addresses": { &client: address },
-        });
-        let vouch = Command::request(own::VOUCH_FOR_CLIENTS).with_body(body.to_string());
-        let connector =
-            BrokerConnector { limits: Limits::default(), tls: Ok(None), credentials: None };
-        let mut sidecar = connector.open(&self.brokers[0].address).await.expect("a connection");
-        assert_eq!(sidecar.call(vouch).await.expect("an answer").code, response::SUCCESS);
-        sidecar
     }
 
     /// Begins a rollout whose pod `new` has no node, for this reason.
@@ -105,19 +87,6 @@ async fn a_release_while_no_operator_runs_is_tried_too() {
     farm.workloads = Default::default();
     farm.release("app:2");
     farm.until(|farm| farm.replicas() == 1).await;
-}
-
-#[tokio::test]
-async fn pods_wait_for_their_workers_once_all_have_used_their_own_sidecar() {
-    let mut farm = Farm::scaled(1, 5).await;
-    farm.rig.api.edit("pods", "w-0", |pod| pod["status"]["podIPs"][0]["ip"] = json!("127.0.0.1"));
-    farm.rig.clock.advance(30_000);
-    for (address, waits) in [("10.0.0.1:9", false), ("127.0.0.1:9", true), ("10.0.0.1:9", true)] {
-        let _sidecar = farm.connect_from("w-0", address).await;
-        farm.rounds().await;
-        assert_eq!(farm.pool()["waitsForWorkers"], waits, "{address}");
-        farm.workloads = Default::default();
-    }
 }
 
 #[tokio::test]

@@ -14,8 +14,8 @@ CRASH = [str(PYTHON), "-c", "import time; time.sleep(10); raise SystemExit('no m
 def release(pool: Pool, **container: object) -> None:
     spec = pool.pod()
     spec["containers"][0] |= container
-    metadata = {"annotations": {"example.com/release": str(time.time())}}
-    patch = {"spec": {"template": {"metadata": metadata, "spec": spec}}}
+    annotations = {"example.com/release": str(time.time()), "waybill.dev/wait-for-worker": "true"}
+    patch = {"spec": {"template": {"metadata": {"annotations": annotations}, "spec": spec}}}
     pool.api.patch("deployments", pool.namespace, pool.name, patch)
 
 
@@ -59,7 +59,6 @@ def crash(cluster: Cluster) -> str:
         jobs = pool.begin(12)
         long_jobs = {pod: job for job, pod in jobs.items()}
         pool.finish(jobs.keys() - set(long_jobs.values()))
-        pool.wait("the proof", lambda: status(pool, "consumergroups")["pool"]["waitsForWorkers"])
 
         release(pool, command=CRASH)
 

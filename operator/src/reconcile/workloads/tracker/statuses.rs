@@ -59,7 +59,6 @@ impl Tracker {
             reason,
             message,
             tried_template: releases.tried.clone(),
-            waits_for_workers: releases.waits_for_workers,
         })
     }
 
