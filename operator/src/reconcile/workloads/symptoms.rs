@@ -251,8 +251,8 @@ pub(super) fn unschedulable_pod(workload: &ObservedWorkload, now_ms: i64) -> Opt
     let (pod, reason) =
         staying.find_map(|pod| Some((pod, pod.symptoms.lasting_refusal(now_ms)?)))?;
     let remedy = if workload.scale.is_rolling && pod.symptoms.lacks_resources(now_ms) {
-        "; if older pods hold what it needs, give the Deployment's strategy maxSurge: 0 and \
-         maxUnavailable: 1"
+        "; if older pods hold what it needs, delete one of them, or give the Deployment's strategy \
+         maxSurge: 0 and maxUnavailable: 1"
     } else {
         ""
     };

@@ -96,7 +96,7 @@ def at_zero(cluster: Cluster) -> None:
 
 @check("releases-scarce", needs=["install"], calm=CALM, soak=True, lane="releases-scarce")
 def scarce(cluster: Cluster) -> str:
-    """A rollout on a single GPU ends, and a preempted pod's job moves at once"""
+    """On a single GPU the worker stays until the named remedy, and a preempted job moves at once"""
     name, shape = "releases-scarce", Shape("operator", 1, 1, "python")
     with one_device(cluster, name) as gpu, opened(cluster, name, [shape]) as (pool,):
         release(pool, resources=gpu)
@@ -106,6 +106,12 @@ def scarce(cluster: Cluster) -> str:
         # This job stops when it is told to, unlike the pool's usual one.
         stoppable = [*map(str, COMMANDS["python"]), "--stoppable"]
         release(pool, resources=gpu, command=stoppable)
+        pool.wait("the remedy", lambda: "maxSurge: 0" in str(status(pool, "consumergroups")), 2)
+        # The operator would delete a pod within a few rounds of that warning.
+        time.sleep(10)
+        pool.expect("the only worker stays", old in pool.staying())
+        strategy = {"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
+        pool.api.patch("deployments", name, pool.name, {"spec": {"strategy": strategy}})
 
         def has_rolled_out() -> bool:
             seen = status(pool, "deployments")

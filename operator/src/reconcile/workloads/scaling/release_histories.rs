@@ -306,10 +306,20 @@ fn releases_that_crash_hang_or_fit_nowhere_leave_workers_that_run_every_job() {
 }
 
 #[test]
-fn a_good_release_ends_whatever_went_before_and_however_few_pods_fit() {
+fn a_release_that_crashes_on_scarce_resources_leaves_a_worker() {
+    for_all(&bounds(), |bounds| {
+        let mut world = full_pool(bounds, bounds.max, 10);
+        world.happen(Event::Release(Fate::Crashes));
+        world.run(400);
+        assert!(world.workers() > 0, "{world:#?}");
+    });
+}
+
+#[test]
+fn a_good_release_ends_whatever_went_before_if_two_pods_fit() {
     let fates = prop_oneof![Just(Fate::Works), broken()];
     for_all(&(bounds(), 0..2_usize, history(fates)), |(bounds, spare, history)| {
-        let mut world = full_pool(bounds, bounds.max + spare, 10);
+        let mut world = full_pool(bounds, (bounds.max + spare).max(2), 10);
         for (event, pause_s) in history {
             world.happen(event);
             world.run(pause_s);

@@ -46,7 +46,8 @@ pub(super) fn replicas_for_old_pods(now: &Situation, wanted: usize) -> usize {
 /// The attempts to free resources for a new pod.
 ///
 /// An old pod is deleted, and not scaled away. If the new pod cannot use its resources, the old
-/// ReplicaSet's replacement gets them back, so a release that fits nowhere costs no worker.
+/// ReplicaSet's replacement gets them back, so a release that fits nowhere costs no worker. A new
+/// pod that fits and then crashes keeps them, so another pod must work meanwhile.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Room {
     new_pod: String,
@@ -72,7 +73,11 @@ impl Room {
         if !is_due || !is_whole || !now.is_complete || now.waiting.startable > 0 {
             return None;
         }
-        old.filter(|pod| pod.jobs == 0).min_by_key(|pod| !before.contains(&pod.name))
+        let works = |pod: &&Pod| pod.role == Role::Serving && (pod.is_connected || pod.jobs > 0);
+        let is_spare =
+            |pod: &Pod| now.pods.iter().filter(works).any(|other| other.name != pod.name);
+        old.filter(|pod| pod.jobs == 0 && is_spare(pod))
+            .min_by_key(|pod| !before.contains(&pod.name))
     }
 
     pub(super) fn record_deletion(&mut self, now_ms: i64) {
