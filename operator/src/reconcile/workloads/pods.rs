@@ -16,6 +16,7 @@ use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout};
+use waybill_protocol::internal::exits::ContainerExit;
 
 use super::marks::{Edits, Marks};
 use super::plan::{Stage, Worker};
@@ -77,6 +78,8 @@ pub(super) struct ObservedWorkload {
     pub(super) has_deployment: bool,
     pub(super) template: Template,
     pub(super) workers: Vec<Worker>,
+    /// The latest failures of containers, also in pods that have ended, as those of a Job do.
+    pub(super) exits: Vec<ContainerExit>,
     pub(super) scale: Scale,
     selector: Selector,
     /// The resource version of the list of pods.
@@ -135,8 +138,7 @@ impl ObservedWorkload {
     ) -> BoxFuture<'static, ()> {
         let (pods, version) = (api(client, namespace), self.version.clone());
         let parameters = WatchParams::default().labels_from(&self.selector);
-        let known = self.workers.iter().flat_map(|worker| &worker.symptoms.exits);
-        let known_ms = known.map(|exit| exit.ended_at).max();
+        let known_ms = self.exits.iter().map(|exit| exit.ended_at).max();
         let has_new_exit = move |pod: &BarePod| {
             let containers = pod.status.iter().flat_map(|status| &status.containers);
             exits::of_pod("", containers).iter().any(|exit| Some(exit.ended_at) > known_ms)
@@ -193,6 +195,7 @@ pub(super) async fn list(
     Ok(ObservedWorkload {
         has_deployment: true,
         template: template(spec.template),
+        exits: latest_exits(&pods),
         workers: pods.into_iter().filter_map(with_age).collect(),
         scale,
         selector,
@@ -225,6 +228,7 @@ async fn labelled(
     Ok(Some(ObservedWorkload {
         has_deployment: false,
         template: template(PodTemplateSpec { metadata: Some(metadata), spec: None }),
+        exits: latest_exits(&pods),
         workers: pods.into_iter().filter_map(|pod| worker(pod, &key.name)).collect(),
         scale: Scale::default(),
         selector,
@@ -271,6 +275,16 @@ fn names_shared_proxy(container: &Container) -> bool {
     let is_address = |text: &String| text.contains("-proxy:") || text.contains("-proxy.");
     // A web proxy has a scheme, and a gRPC endpoint none.
     arguments.chain(values).any(|text| is_address(text) && !text.starts_with("http"))
+}
+
+fn latest_exits(pods: &[BarePod]) -> Vec<ContainerExit> {
+    let mut all = Vec::new();
+    for pod in pods {
+        let Some(status) = &pod.status else { continue };
+        let containers = status.containers.iter().chain(&status.init_containers);
+        all.extend(exits::of_pod(&pod.name_any(), containers));
+    }
+    exits::latest(all.iter())
 }
 
 /// Returns `None` for a pod that has ended, since another may have its address.

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition};
 use kube::api::ObjectMeta;
-use waybill_protocol::internal::exits::ContainerExit;
 
-use super::exits;
 use super::plan::{Stage, Worker};
 use super::pods::ObservedWorkload;
 use super::residents::Residents;
@@ -34,7 +32,6 @@ pub(super) struct Symptoms {
     failures: Vec<(Option<i64>, String)>,
     /// The concurrency that a pod with the label of a job queue was given.
     concurrency: Option<u64>,
-    pub(super) exits: Vec<ContainerExit>,
     /// The time since which the scheduler has found no node, and its reason.
     unschedulable: Option<(i64, String)>,
     /// Whether only the probe of its sidecar keeps it unready, which passes once a worker connects.
@@ -67,9 +64,7 @@ impl Symptoms {
         let concurrency = given.and_then(|all| all.get(CONCURRENCY)?.parse().ok());
         let awaits_worker = init.iter().any(|status| status.name == SIDECAR && !status.ready)
             && containers.iter().all(|status| status.ready);
-        let name = pod.name.as_deref().unwrap_or_default();
         Self {
-            exits: exits::of_pod(name, ordinary.iter().chain(init)),
             stopping,
             stuck: stuck(pod, &containers),
             failures,

@@ -1,12 +1,16 @@
 //! Pools with several queues, and workers that are no Deployment.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{own, request, response};
 
 use super::{Farm, owners, pod};
 use crate::injection::queue::labelled;
 use crate::injection::{admitted, review};
-use crate::rig::{GROUPS, resource};
+use crate::rig::{GROUPS, answer_all, resource};
 
 impl Farm {
     async fn put_queue(&self, name: &str, spec: Value) {
@@ -115,4 +119,34 @@ async fn the_labelled_pods_of_a_stateful_set_or_a_job_need_no_deployment() {
             assert!(last.lock().workers.contains_key("encoders-0"));
         }
     }
+}
+
+#[tokio::test]
+async fn the_brokers_learn_why_the_pod_of_a_job_has_failed() {
+    let mut farm = Farm::new("default", 0).await;
+    farm.put_queue("videos", json!({ "workers": { "concurrency": 2 } })).await;
+    let mut failed = pod("default", "exports-x7k2p", "exports");
+    failed["metadata"]["labels"]["waybill.dev/queue"] = json!("videos");
+    failed["metadata"]["ownerReferences"] = owners("Job", "exports");
+    let end =
+        json!({ "exitCode": 137, "reason": "OOMKilled", "finishedAt": "2026-01-01T00:00:00Z" });
+    let container = json!({ "name": "app", "state": { "terminated": end } });
+    failed["status"] = json!({ "phase": "Failed", "containerStatuses": [container] });
+    farm.rig.api.put(&failed);
+
+    let reports = Arc::<Mutex<String>>::default();
+    let shared = reports.clone();
+    let address = answer_all(move |asked| {
+        if asked.code != own::DRAIN_WORKERS {
+            return Command::response(response::SUBSCRIPTION_GROUP_NOT_EXIST, "");
+        }
+        let report: Value = asked.json().expect("a report");
+        shared.lock().push_str(&report.to_string());
+        Command::response(response::SUCCESS, "")
+    })
+    .await;
+    farm.rig.addresses.lock()[1] = address;
+    farm.pass_idle_time().await;
+    let reports = reports.lock().clone();
+    assert!(reports.contains("exports-x7k2p") && reports.contains("OOMKilled"), "{reports}");
 }

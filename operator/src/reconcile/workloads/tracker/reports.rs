@@ -6,7 +6,7 @@ use waybill_protocol::remoting::DrainList;
 use super::super::brokers::KnownBrokers;
 use super::super::drains::{Announcement, draining};
 use super::super::pods::ObservedWorkload;
-use super::super::{RETRY_MS, Round, WorkloadKey, exits};
+use super::super::{RETRY_MS, Round, WorkloadKey};
 use super::{Tracker, has_name_conflict};
 use crate::api::GroupWarning;
 use crate::reconcile::BrokerResource;
@@ -28,7 +28,7 @@ impl Tracker {
     pub(super) async fn announce(&mut self, round: &Round<'_>) {
         let context = &round.kind.context;
         let now_ms = round.now_ms();
-        let Some(ObservedWorkload { workers: pods, .. }) = &self.observed else {
+        let Some(ObservedWorkload { workers: pods, exits, .. }) = &self.observed else {
             self.announcement = Announcement::default();
             return;
         };
@@ -40,7 +40,7 @@ impl Tracker {
         let target = self.scaling.target.clone();
         let report = WorkloadReport {
             drains: DrainList { group: String::new(), workers },
-            exits: exits::latest(pods.iter().flat_map(|pod| &pod.symptoms.exits)),
+            exits: exits.clone(),
             pool: Some(Pool {
                 is_pending: !self.scaling.knows_scalers,
                 is_scaled,
