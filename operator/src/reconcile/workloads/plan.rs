@@ -29,6 +29,13 @@ pub(super) fn host_of(client: &str) -> &str {
     client.split('@').next().unwrap_or_default()
 }
 
+/// Returns the address of a client's pod. A client on loopback shares the pod of its sidecar.
+fn address_of(client: &GroupClient) -> Option<IpAddr> {
+    let own = client.address.map(|address| address.ip().to_canonical());
+    let address = own.filter(|own| !own.is_loopback()).or(client.sidecar).or(own);
+    address.map(|address| address.to_canonical())
+}
+
 impl Holder {
     pub(super) fn host(&self) -> &str {
         host_of(&self.id)
@@ -81,11 +88,7 @@ impl Sample {
 
     /// Adds the jobs that a client has on a broker whose time is `now_ms`.
     pub(super) fn add_jobs(&mut self, id: &str, client: &GroupClient, now_ms: i64) -> &mut Load {
-        // A client on loopback shares the pod of its sidecar.
-        let own = client.address.map(|address| address.ip().to_canonical());
-        let address = own.filter(|own| !own.is_loopback()).or(client.sidecar).or(own);
-        let address = address.map(|address| address.to_canonical());
-        let holder = Holder { id: id.to_owned(), address };
+        let holder = Holder { id: id.to_owned(), address: address_of(client) };
         if client.leases > 0 {
             if client.oldest_lease.is_some_and(|began| now_ms.saturating_sub(began) >= LONG_JOB_MS)
             {
@@ -166,6 +169,15 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) fn is_terminating(&self) -> bool {
         self.ends_ms.is_some()
+    }
+
+    /// Returns whether a client with its host name runs in it.
+    ///
+    /// The pods of StatefulSets have the same names in every namespace. Those of a Deployment have
+    /// random ones, and must stay busy where NAT changes their address. A mesh shows only loopback.
+    pub(super) fn is_home_of(&self, namesake: &GroupClient) -> bool {
+        let address = address_of(namesake).filter(|address| !address.is_loopback());
+        self.is_replica || address.is_none_or(|address| self.addresses.contains(&address))
     }
 
     /// Shortens the grace period of a preempted pod to the time that its jobs need to move.
@@ -304,6 +316,28 @@ mod tests {
             let changed: Vec<_> = plan.changes.iter().map(|(pod, _)| &pod.name).collect();
             assert_eq!(changed, ["a"], "{id} {address} {sidecar}");
             assert_eq!((plan.stranger, plan.is_provisional), (None, false));
+        }
+    }
+
+    #[test]
+    fn stateful_pods_of_one_name_are_told_apart_by_their_addresses() {
+        let stateful = worker("encoders-0", &["10.0.0.1"]);
+        let replica = Worker { is_replica: true, ..worker("videos-6f56-x7k2p", &["10.0.0.1"]) };
+        for (address, sidecar, is_home) in [
+            ("127.0.0.1:9", "10.0.0.1", true),
+            ("127.0.0.1:9", "10.0.0.2", false),
+            ("10.0.0.1:9", "10.0.0.9", true),
+            ("10.0.0.2:9", "10.0.0.9", false),
+            ("127.0.0.1:9", "127.0.0.6", true),
+            ("", "", true),
+        ] {
+            let client = GroupClient {
+                address: address.parse().ok(),
+                sidecar: sidecar.parse().ok(),
+                ..GroupClient::default()
+            };
+            assert_eq!(stateful.is_home_of(&client), is_home, "{address} {sidecar}");
+            assert!(replica.is_home_of(&client));
         }
     }
 

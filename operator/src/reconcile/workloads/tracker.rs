@@ -379,7 +379,9 @@ impl Tracker {
             let by_host = survey.clients_by_host(round.kind).await;
             for pod in &observed.workers {
                 for other in by_host.get(&pod.name).into_iter().flatten() {
-                    if self.groups.iter().any(|group| group.name_on_brokers() == other.queue) {
+                    let is_own =
+                        self.groups.iter().any(|group| group.name_on_brokers() == other.queue);
+                    if is_own || !pod.is_home_of(&other.client) {
                         continue;
                     }
                     sample.add_jobs(&other.id, &other.client, other.now_ms);
