@@ -28,8 +28,8 @@ pub(super) fn is_replica(pod: &Value, namespace: &str, group: &ConsumerGroup) ->
 
 /// Returns whether the pod is to be unready until a worker has connected to its sidecar.
 ///
-/// A labelled pod may only send, work through a shared Proxy, or connect only as a leader, and would
-/// then never be ready. From outside it looks like a broken release, so only its author can say.
+/// A labelled pod may only send, work through a shared Proxy, or connect only as a leader, and
+/// would then never be ready. That looks like a broken release, so only the pod's author can say.
 pub(super) fn waits_for_worker(pod: &Value) -> Result<bool, String> {
     match pod["metadata"]["annotations"][WAIT_FOR_WORKER].as_str() {
         Some("true") => Ok(true),

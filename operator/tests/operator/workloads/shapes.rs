@@ -1,9 +1,11 @@
 //! Pools with several queues, and workers that are no Deployment.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use waybill_protocol::internal::pools::WorkloadReport;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, request, response};
 
@@ -134,19 +136,19 @@ async fn the_brokers_learn_why_the_pod_of_a_job_has_failed() {
     failed["status"] = json!({ "phase": "Failed", "containerStatuses": [container] });
     farm.rig.api.put(&failed);
 
-    let reports = Arc::<Mutex<String>>::default();
-    let shared = reports.clone();
+    let exits = Arc::<Mutex<BTreeSet<(String, String)>>>::default();
+    let shared = exits.clone();
     let address = answer_all(move |asked| {
         if asked.code != own::DRAIN_WORKERS {
             return Command::response(response::SUBSCRIPTION_GROUP_NOT_EXIST, "");
         }
-        let report: Value = asked.json().expect("a report");
-        shared.lock().push_str(&report.to_string());
+        let report: WorkloadReport = asked.json().expect("a report");
+        shared.lock().extend(report.exits.into_iter().map(|exit| (exit.host, exit.reason)));
         Command::response(response::SUCCESS, "")
     })
     .await;
     farm.rig.addresses.lock()[1] = address;
     farm.pass_idle_time().await;
-    let reports = reports.lock().clone();
-    assert!(reports.contains("exports-x7k2p") && reports.contains("OOMKilled"), "{reports}");
+    let expected = ("exports-x7k2p".to_owned(), "OOMKilled".to_owned());
+    assert_eq!(*exits.lock(), BTreeSet::from([expected]));
 }
