@@ -328,6 +328,18 @@ def test_a_pod_of_a_queue_with_a_namespace_runs_only_that_queues_jobs(site, monk
     assert (other.drain(), named.drain()) == (1, 1)
 
 
+def test_a_client_in_use_keeps_its_namespace_and_warns_once(site, monkeypatch, caplog):
+    monkeypatch.setenv("WAYBILL_QUEUE", "staging%q")
+    client = waybill.Client(site.endpoint)
+    mails = waybill.Queue("mails", client=client)
+    run = echo_on(mails).send("mail")
+    for _ in range(2):
+        waybill.Queue("q", client=client)
+    assert mails.drain() == 1
+    assert run.result() == "mail"
+    assert caplog.text.count("is not this pod's queue staging%q") == 1
+
+
 def test_users_tls_and_namespaces(stack, tmp_path, monkeypatch):
     certificate, key, file = (tmp_path / name for name in ("tls.crt", "tls.key", "users.yaml"))
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"

@@ -35,7 +35,8 @@ export class Client {
   readonly #address: ClientOptions;
   readonly #warn: (text: string) => void;
   readonly #warnings = new Set<string>();
-  #connection: Connection | undefined;
+  #isUsed = false;
+  #connection?: Connection;
   #testServer?: ClientOptions;
 
   constructor(options: ClientOptions = {}) {
@@ -53,11 +54,15 @@ export class Client {
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
     this.#address = address;
     this.#warn = (text) => logger.warn(`waybill: ${text}`);
-    this.outbox = () => ({
-      schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
-      namespace: address.namespace ?? process.env.WAYBILL_NAMESPACE,
-    });
+    this.outbox = () => {
+      this.#isUsed = true;
+      return {
+        schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
+        namespace: address.namespace ?? process.env.WAYBILL_NAMESPACE,
+      };
+    };
     this.#connect = (testServer) => {
+      this.#isUsed = true;
       const target = testServer
         ? targetOf(
             { ...testServer, namespace: address.namespace },
@@ -70,7 +75,8 @@ export class Client {
 
   /**
    * @internal Takes the namespace of the pod's queue, if the code names that queue without one. A
-   * pod of `staging%videos` would otherwise run the jobs of `videos`.
+   * pod of `staging%videos` would otherwise run the jobs of `videos`. A client in use keeps its
+   * namespace, in which its earlier jobs are.
    */
   followPod(queue: string): void {
     const [namespace, name] = (process.env.WAYBILL_QUEUE ?? "").split("%");
@@ -80,8 +86,15 @@ export class Client {
     ) {
       return;
     }
+    if (this.#isUsed) {
+      this.warnOnce(
+        `queue ${name} is not this pod's queue ${namespace}%${name}, because its client was ` +
+          "already in use without a namespace; declare the queue before the first call, or set " +
+          "WAYBILL_NAMESPACE",
+      );
+      return;
+    }
     this.#address.namespace = namespace;
-    this.#connection = undefined;
   }
 
   /** @internal Logs a line about the application's code, which stays true until that changes. */

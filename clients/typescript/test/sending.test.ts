@@ -288,6 +288,21 @@ describe("sending", { concurrency: 4 }, () => {
     assert.equal(await named.drain(), 1);
   });
 
+  it("keeps the namespace of a client in use, and warns once", async (t) => {
+    const scene = await Scene.open(t, server);
+    const lines: string[] = [];
+    const logger = { warn: (line: string) => void lines.push(line) };
+    const client = new Client({ endpoint: scene.endpoint, logger });
+    const early = scene.sameQueue({ client });
+    await echoOf(early).send({ n: 1 });
+    process.env.WAYBILL_QUEUE = `staging%${scene.queue.name}`;
+    scene.sameQueue({ client });
+    scene.sameQueue({ client });
+    delete process.env.WAYBILL_QUEUE;
+    assert.equal(await early.drain(), 1);
+    assert.equal(lines.filter((line) => line.includes("is not this pod's queue")).length, 1);
+  });
+
   it("verifies TLS, and has only its user's permissions", async (t) => {
     const [tlsCertPath, tlsKeyPath] = [join(newFolder(), "tls.crt"), join(newFolder(), "tls.key")];
     await new Process("openssl", [

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlsplit
 from ._channel import AsyncChannel, BlockingChannel, Channel, QueueSpec
 from ._outbox import Outbox
 from ._transport import Endpoint, Transport, block
-from ._wire import Duration, seconds
+from ._wire import Duration, log, seconds
 
 
 class Client:
@@ -47,6 +47,8 @@ class Client:
         if not self._timeout:
             raise ValueError("timeout must be above 0")
         self._pools: dict[asyncio.AbstractEventLoop | None, Pool] = {}
+        self._is_used = False
+        self._has_warned_of_pod = False
         clients.add(self)
 
     def _follow_pod(self, queue: str) -> None:
@@ -54,16 +56,28 @@ class Client:
 
         A pod of `staging%videos` would otherwise run the jobs of `videos`. The operator cannot set
         `WAYBILL_NAMESPACE` instead, as that would redirect programs that name their namespaces.
+        A client in use keeps its namespace, in which its earlier jobs are.
         """
         namespace, name = pod_queue()
         is_open = self._settings["NAMESPACE"] is None and "WAYBILL_NAMESPACE" not in os.environ
-        if namespace and name == queue and is_open:
+        if not namespace or name != queue or not is_open:
+            return
+        if not self._is_used:
             self._settings["NAMESPACE"] = namespace
-            self._pools = {}
+        elif not self._has_warned_of_pod:
+            self._has_warned_of_pod = True
+            log.warning(
+                "queue %s is not this pod's queue %s, because its client was already in use "
+                "without a namespace; declare the queue before the first call, or set "
+                "WAYBILL_NAMESPACE",
+                name,
+                f"{namespace}%{name}",
+            )
 
     def _channel(self, queue: QueueSpec, is_blocking: bool) -> Channel:
         loop = None if is_blocking else asyncio.get_running_loop()
         if not (pool := self._pools.get(loop)):
+            self._is_used = True
             for other in list(self._pools):
                 if other and other.is_closed():
                     self._pools.pop(other, None)
@@ -81,6 +95,7 @@ class Client:
         schema = self._setting("OUTBOX_SCHEMA") or "waybill"
         if not re.fullmatch(r"[a-z0-9_]{1,63}", schema):
             raise ValueError("the outbox's schema must be 1 to 63 lower-case letters, digits or _")
+        self._is_used = True
         return Outbox(schema, self._setting("NAMESPACE"))
 
     def _endpoint(self) -> Endpoint:

@@ -140,6 +140,7 @@ class Backend(BaseTaskBackend):
         return read_result(task, {"messageId": id, "state": "waiting", "attempts": 0}, body)
 
     def _insert(self, database: str, queue: str, message: Fields) -> str:
+        self._client._follow_pod(queue)
         outbox = self._client._outbox()
         return block(outbox.send(connections[database], queue, message, is_blocking=True))
 
