@@ -202,6 +202,7 @@ async fn fill_and_recover(
         _ = site.rig.broker.deliver_due().await;
         finished += site.consume("kept").await;
         site.consume("delayed").await;
+        site.consume("q").await;
         site.run_jobs(0, &[result(2)]).await;
         site.settle().await;
         site.remove_foreign_files();

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use waybill_protocol::group_settings::{MAX_RATE, RESULTS};
+use waybill_protocol::internal::joins::{JoinAction, JoinPart, JoinStep};
+use waybill_protocol::internal::schedules::Definition;
 use waybill_protocol::job::{JobOutcome, Report};
 use waybill_protocol::message::sys_flag;
 use waybill_protocol::remoting::VouchBody;
@@ -12,9 +14,10 @@ use waybill_store::{Admit, Batch};
 use super::pins::set_attributes;
 use super::small_disk::Site;
 use super::*;
+use crate::jobs::model::joins::join_request;
 use crate::jobs::{checkpoint, command, reports};
 use crate::support::Got;
-use crate::{remoting, transactions};
+use crate::{remoting, schedules, transactions};
 
 /// Work that leaves rows behind.
 #[derive(Debug, Clone, Copy)]
@@ -33,9 +36,12 @@ pub(super) enum Work {
     Administration,
     /// An offset as the first release committed it.
     OldOffset,
+    Schedules,
+    /// Parents in the job queue `q` that have stored the calls of a join.
+    Joins,
 }
 
-pub(super) const ALL_WORK: [Work; 10] = [
+pub(super) const ALL_WORK: [Work; 12] = [
     Work::Checkpoints,
     Work::Results,
     Work::Failures,
@@ -46,6 +52,8 @@ pub(super) const ALL_WORK: [Work; 10] = [
     Work::Outage,
     Work::Administration,
     Work::OldOffset,
+    Work::Schedules,
+    Work::Joins,
 ];
 
 /// Returns the keyspaces, and the prefixes in `Meta` that the broker's source declares.
@@ -73,6 +81,7 @@ pub(super) async fn with_jobs(site: Site) -> Site {
         let group = SubscriptionGroupConfig { group_name, attributes, ..Default::default() };
         site.rig.group_with(group).await;
     }
+    site.rig.ok(schedules::create_queue(json!({}))).await;
     site.rig.group("pulled").await;
     site.rig.topic("rated", 1).await;
     site.rig.send("rated", "job").await;
@@ -152,6 +161,13 @@ impl Site {
                     self.join_and_lock(&format!("member-{number}")).await;
                 }
             }
+            Work::Schedules => {
+                for number in 0..count {
+                    let put = schedules::put(&number.to_string(), Definition::new("0 0 1 1 *"));
+                    self.call_send(put.command("q")).await;
+                }
+            }
+            Work::Joins => self.begin_joins(count).await,
             Work::Administration => self.administer(count).await,
             Work::OldOffset => {
                 let core = rig.broker.core();
@@ -171,6 +187,20 @@ impl Site {
                 for _ in 0..30 {
                     rig.clock.advance(1_000);
                     _ = rig.broker.release_lost_clients().await;
+                }
+            }
+        }
+    }
+
+    async fn begin_joins(&self, count: usize) {
+        for _ in 0..count {
+            self.send("q", 100, &[]).await;
+            for parent in self.lease("q", 1).await {
+                let begin = JoinStep::Begin { queue: "q".to_owned(), count: 1, sent: 0 };
+                let calls = vec![json!({"body": "c".repeat(2_000)})];
+                for step in [begin, JoinStep::Store(JoinPart::Calls { first: 0, end: 1, calls })] {
+                    let action = JoinAction::Step("parts".to_owned(), step);
+                    self.call_send(join_request(&parent, action)).await;
                 }
             }
         }

@@ -23,7 +23,7 @@ const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 1_440 * MINUTE_MS;
 const EVERY_MINUTE: &str = "* * * * *";
 
-fn create_queue(settings: serde_json::Value) -> Command {
+pub(crate) fn create_queue(settings: serde_json::Value) -> Command {
     let mut stated = Settings::default();
     for field in job_queue::FIELDS.iter().filter(|field| settings.get(field.name).is_some()) {
         stated.set(field, &settings[field.name]).unwrap();
@@ -41,7 +41,7 @@ fn declared(name: &str, definition: Definition) -> Declared {
     Declared { name: name.into(), definition, paused: None }
 }
 
-fn put(name: &str, definition: Definition) -> ScheduleRequest {
+pub(crate) fn put(name: &str, definition: Definition) -> ScheduleRequest {
     ScheduleRequest::Put { schedule: Box::new(declared(name, definition)), expected: Expected::Any }
 }
 

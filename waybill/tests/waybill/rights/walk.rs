@@ -138,6 +138,8 @@ const COMMAND_REQUESTS: &[(&[i32], &str)] = &[
     (&[BATCH_CHANGE_MESSAGE_INVISIBLETIME, INVOKE_BROKER_TO_RESET_OFFSET], NEEDS_BOTH),
     (&[own::LIST_DEAD_LETTERS, own::DISMISS_DEAD_LETTERS], "no-group no-letters"),
     (&[own::REDRIVE_DEAD_LETTERS], "no-topic no-sub no-group no-letters"),
+    // The group of the job queue `t` is `t`, which all these users lack.
+    (&[own::READ_SCHEDULES], "no-topic no-pub no-sub no-group no-letters"),
 ];
 
 #[tokio::test]
@@ -174,12 +176,14 @@ async fn every_request_of_a_command_rejects_a_user_who_lacks_one_right() {
 
 #[tokio::test]
 async fn a_read_only_user_gets_through_only_with_queries() {
-    let verbs = "GET QUERY LIST DESCRIBE VIEW SEARCH BROWSE COUNT INSPECT STATUS STATUSES POLLING";
+    let verbs =
+        "GET QUERY LIST DESCRIBE VIEW SEARCH BROWSE COUNT INSPECT STATUS STATUSES POLLING READ";
     // These create a group, return keys, or serve only consumers and Waybill's own servers.
     let exceptions = [
         GET_SUBSCRIPTIONGROUP_CONFIG,
         own::GET_MANAGED_USERS,
         own::DESCRIBE_LOG,
+        own::READ_SEGMENT,
         QUERY_ASSIGNMENT,
         GET_CONSUMER_LIST_BY_GROUP,
         own::QUERY_LOAD,
@@ -231,6 +235,7 @@ const ACTIONS: &[(&str, &str, &str)] = &[
     ("dismiss", "group=g", "no-group no-letters"),
     ("dismiss-one", "LETTER", "no-group no-letters"),
     ("send", "topic=t&body=b", NEEDS_PUB),
+    ("schedule", "queue=t&name=nightly&verb=pause", NEEDS_PUB),
     ("pause", "group=g", NEEDS_ADMIN),
     ("resume", "group=g", NEEDS_ADMIN),
     ("resend", "MESSAGE", "no-topic no-sub no-pub"),

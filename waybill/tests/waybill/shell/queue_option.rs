@@ -21,6 +21,10 @@ fn every_command_with_a_topic_or_a_group_takes_a_queue() {
     for (command, help) in helps(&shell, "") {
         let has = |option: &&str| help.contains(&format!("\n      --{option} <"));
         let replaced: Vec<_> = ["topic", "group"].into_iter().filter(has).collect();
+        if ["job join ", "schedule ", "outbox "].iter().any(|start| command.starts_with(start)) {
+            assert!(replaced.is_empty(), "{command} knows only job queues");
+            continue;
+        }
         assert_eq!(has(&"queue"), !replaced.is_empty(), "{command}");
         let Some(option) = replaced.last() else { continue };
         let usage = help.lines().find(|line| line.starts_with("Usage:")).unwrap();

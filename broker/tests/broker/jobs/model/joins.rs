@@ -12,6 +12,7 @@ use waybill_protocol::internal::job_queue::{Definition, QueueRequest, Settings};
 use waybill_protocol::internal::joins::{
     Condition, JoinAction, JoinPart, JoinRequest, JoinStage, JoinStep, JoinView, PARENT,
 };
+use waybill_protocol::remoting::SelectedJobs;
 use waybill_store::Keyspace;
 
 use super::*;
@@ -62,6 +63,10 @@ async fn send_to(rig: &Rig, queue: &str, id: &str, more: &[(&str, &str)]) {
 }
 
 async fn act(rig: &Rig, got: &Got, action: JoinAction) -> Command {
+    rig.call(join_request(got, action)).await
+}
+
+pub(crate) fn join_request(got: &Got, action: JoinAction) -> Command {
     let handle = &got.handle;
     let request = JoinRequest {
         queue_id: handle.queue_id.cast_unsigned(),
@@ -69,7 +74,7 @@ async fn act(rig: &Rig, got: &Got, action: JoinAction) -> Command {
         pop_time: handle.pop_time,
         action,
     };
-    rig.call(about(PARENTS, own::JOIN_CHILDREN, &[]).with_json(&request)).await
+    about(&got.message.topic, own::JOIN_CHILDREN, &[]).with_json(&request)
 }
 
 async fn take_step(rig: &Rig, got: &Got, join: usize, step: JoinStep) -> JoinStage {
@@ -292,7 +297,14 @@ impl Family {
 
     /// Ends all parents, which must leave no row behind.
     async fn finish(&mut self, rig: &Rig) {
-        rig.ok(about(PARENTS, own::CANCEL_JOBS, &[]).with_json(&JobSelection::default())).await;
+        let mut selection = JobSelection::default();
+        loop {
+            let page = rig.ok(about(PARENTS, own::CANCEL_JOBS, &[]).with_json(&selection)).await;
+            selection.from = page.json::<SelectedJobs>().unwrap().next;
+            if selection.from.is_none() {
+                break;
+            }
+        }
         rig.ok(about(PARENTS, own::DISMISS_DEAD_LETTERS, &[])).await;
         purge(rig, &format!("%DLQ%{PARENTS}")).await;
         rig.clock.advance(HOUR);
