@@ -311,8 +311,32 @@ fn a_release_that_crashes_on_scarce_resources_leaves_a_worker() {
         let mut world = full_pool(bounds, bounds.max, 10);
         world.happen(Event::Release(Fate::Crashes));
         world.run(400);
-        assert!(world.workers() > 0, "{world:#?}");
+        // That pool would have scaled to zero, so its only pod has left for the new one.
+        let is_emptied = bounds.min == 0 && bounds.max == 1;
+        assert_eq!(world.workers() == 0, is_emptied, "{world:#?}");
     });
+}
+
+#[test]
+fn the_only_pod_leaves_for_a_new_one_once_the_pool_would_have_scaled_to_zero() {
+    let has_old_worker =
+        |world: &World| world.live().any(|pod| pod.seen.is_outdated && pod.seen.is_connected);
+    for min in [0, 1] {
+        let bounds =
+            Bounds { min, max: 1, idle_ms: 100_000, delay_ms: 0, slots: 1, has_hpa: false };
+        let mut world = full_pool(bounds, 1, 10);
+        let job = Event::Jobs { count: 1, seconds: 10 };
+        // A job and a new operator each begin the idle time again.
+        for event in [Event::Release(Fate::Works), job, Event::NewOperator] {
+            world.happen(event);
+            world.run(90);
+            assert!(has_old_worker(&world), "{event:?}: {world:#?}");
+        }
+        world.run(400);
+        assert_eq!(has_old_worker(&world), min > 0, "{world:#?}");
+        assert_eq!(world.is_on_trial, min > 0, "{world:#?}");
+        assert_eq!((world.replicas, world.workers()), (min, min), "{world:#?}");
+    }
 }
 
 #[test]

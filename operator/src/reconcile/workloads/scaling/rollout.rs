@@ -57,10 +57,14 @@ pub(super) struct Room {
 
 impl Room {
     /// Returns the idle old pod that is to leave, preferring one that was chosen `before`.
+    ///
+    /// The last worker may leave only if the pool `would_be_empty` but for its trial. It would
+    /// otherwise keep the only GPU for ever, in a pool that is meant to scale to zero.
     pub(super) fn choose<'a>(
         &mut self,
         now: &'a Situation,
         before: &BTreeSet<String>,
+        would_be_empty: bool,
     ) -> Option<&'a Pod> {
         let new_pod = now.cramped_pod.as_ref()?;
         if *new_pod != self.new_pod {
@@ -76,7 +80,7 @@ impl Room {
         let works = |pod: &&Pod| pod.role == Role::Serving && (pod.is_connected || pod.jobs > 0);
         let is_spare =
             |pod: &Pod| now.pods.iter().filter(works).any(|other| other.name != pod.name);
-        old.filter(|pod| pod.jobs == 0 && is_spare(pod))
+        old.filter(|pod| pod.jobs == 0 && (would_be_empty || is_spare(pod)))
             .min_by_key(|pod| !before.contains(&pod.name))
     }
 

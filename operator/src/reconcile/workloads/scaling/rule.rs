@@ -106,6 +106,8 @@ pub(super) struct Decision {
     pub(super) surplus: BTreeSet<String>,
     /// The last time at which each number of serving pods was needed.
     needs: BTreeMap<usize, i64>,
+    /// The last time at which a pod was needed for anything but a trial.
+    needed_ms: i64,
     /// The time since which at least each number of serving pods has been needed without a break.
     shortages: BTreeMap<usize, i64>,
     room: Room,
@@ -144,11 +146,16 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
     }
     let lasting = next.record_shortage(needed.min(bounds.max), now.now_ms, bounds.delay_ms);
     let needed = needed.min(lasting.max(serving).max(1));
-    let needed = needed.max(bounds.min).max(usize::from(now.is_on_trial)).min(bounds.max);
+    let without_trial = needed.max(bounds.min);
+    let needed = without_trial.max(usize::from(now.is_on_trial)).min(bounds.max);
     // Nobody has seen the pods idle while the operator or a broker was away.
     let is_blind = last.needs.is_empty() || !now.is_complete;
     let unseen = if is_blind { serving } else { usize::from(now.has_progressed) };
     next.needs.insert(needed.max(unseen), now.now_ms);
+    if without_trial.max(unseen) > 0 {
+        next.needed_ms = now.now_ms;
+    }
+    let would_be_empty = now.now_ms - next.needed_ms >= bounds.idle_ms.max(1);
     let exiting = next.record_exits(pods_in(Role::Terminating).filter(|it| jobs(it) == 0), now);
 
     // Only a whole pod's worth of jobs counts, or one long job would idle the slots beside it.
@@ -180,7 +187,7 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
         next.obstacle = pods_in(Role::Lost).chain(idle).next().map(|pod| pod.name.clone());
     } else if next.replicas == now.replicas
         && exiting == 0
-        && let Some(pod) = next.room.choose(now, &last.surplus)
+        && let Some(pod) = next.room.choose(now, &last.surplus, would_be_empty)
     {
         next.surplus.insert(pod.name.clone());
         if pod.is_sealed {
