@@ -169,8 +169,8 @@ impl Manager {
     /// Lets the other cancelled parents have their turns before this one goes on.
     pub(crate) fn pause_cancel(&self, parent: CancelledParent) {
         let mut table = self.state.joins.lock();
-        if table.cancels.contains_key(&parent.number) {
-            table.cancels.insert(parent.number, self.state.now());
+        if let Some(next_ms) = table.cancels.get_mut(&parent.number) {
+            *next_ms = self.state.now();
             table.cancel_passes.insert(parent.number, parent.pass);
         }
     }
