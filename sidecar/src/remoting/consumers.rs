@@ -30,7 +30,7 @@ pub(super) const RELAY_TIMEOUT: Duration = Duration::from_secs(35);
 const POLL_MS_MAX: i64 = 30_000;
 const HANDLE: &str = "extraInfo";
 const DURATION: &str = "invisibleTime";
-/// The duration that a client sees for a tracked lease. Java's client does not acknowledge a
+/// The duration that a client sees for a renewed lease. Java's client does not acknowledge a
 /// message once the duration in the response has passed.
 const ANNOUNCED_MS: i64 = 7 * 24 * 3_600_000;
 
@@ -204,7 +204,7 @@ async fn pop<F: Future<Output = Response>>(
     else {
         return Ok(Command::response(response::POLLING_TIMEOUT, "no new message"));
     };
-    if relayed.is_tracked {
+    if relayed.is_renewed {
         relayed.answer.ext.set_number(DURATION, ANNOUNCED_MS);
     }
     Ok(relayed.answer)

@@ -13,6 +13,8 @@ pub enum Intake {
     PoolWithoutDrain,
     /// A pool whose client stops retrying an ack after some minutes without a sidecar.
     PoolWithLossyAcks,
+    /// A pool whose client times its own leases, and drops the jobs that expire in its buffer.
+    PoolWithDeadlines,
     /// It begins all of them at once, so only its slots keep it from overload.
     Unbounded,
     /// It asks only for jobs that it can begin, and its acks may reach any sidecar.
@@ -54,7 +56,10 @@ impl Demand {
 
     /// Returns whether a high guess could do harm, whatever the broker says about the group.
     pub(super) fn needs_caution(&self) -> bool {
-        matches!(self.intake, Intake::PoolWithoutDrain | Intake::Unbounded)
+        matches!(
+            self.intake,
+            Intake::PoolWithoutDrain | Intake::PoolWithDeadlines | Intake::Unbounded
+        )
     }
 }
 

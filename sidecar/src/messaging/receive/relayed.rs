@@ -18,7 +18,7 @@ use crate::backend::receive::pop_response::{shortfall, usage_after_pop};
 use crate::clients::MemberTerms;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
-use crate::slots::{Demand, Grant, LeaseKey, PendingRecount, hash, stated};
+use crate::slots::{Demand, Grant, Intake, LeaseKey, PendingRecount, hash, stated};
 
 /// The shortest interval between two watches, in case a broker keeps answering at once.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -60,8 +60,8 @@ pub(crate) struct RelayedReceive<'a> {
 /// A broker's answer to a relayed pop.
 pub(crate) struct RelayedAnswer {
     pub(crate) answer: Command,
-    /// The sidecar renews or extends the leases in it, so the client must not time them.
-    pub(crate) is_tracked: bool,
+    /// The sidecar renews the leases in it.
+    pub(crate) is_renewed: bool,
 }
 
 impl Messaging {
@@ -81,6 +81,7 @@ impl Messaging {
     ) -> Result<Option<RelayedAnswer>, BackendError> {
         let RelayedReceive { holder, broker, .. } = receive;
         let deadline = Deadline::new(receive.wait, receive.request_timeout);
+        let mode = self.config.get().enable_proxy_auto_renew.then_some(Mode::Renew);
         let group = self.messages.group_config(holder.group, Some(holder.topic)).await;
         let is_serial = group.as_ref().is_ok_and(|group| group.consume_message_orderly);
         let concurrency = stated::configured(&self.config.get());
@@ -98,16 +99,14 @@ impl Messaging {
             MemberTerms { client: holder.client, group: holder.group, subscribed: "", slots };
         let _receive = self.sessions.members().begin_receive(None, member, holder.topic);
         let source = hash((holder.topic, broker, receive.queue_id));
-        let (rule, mode) = match slots {
-            _ if self.config.get().enable_proxy_auto_renew => {
-                (RenewalRule::Always, Some(Mode::Renew))
-            }
-            // `auto` fills a buffer, where no lease may expire.
-            Slots::Auto => (RenewalRule::Configured, Some(Mode::Passive)),
-            _ => (RenewalRule::Always, None),
+        let terms =
+            LeaseTerms { rule: RenewalRule::Always, mode, invisible_ms: receive.invisible_ms };
+        let demand = Demand {
+            source,
+            is_serial,
+            intake: if mode.is_some() { Intake::Pool } else { Intake::PoolWithDeadlines },
+            ..Demand::new(slots, receive.max_messages)
         };
-        let terms = LeaseTerms { rule, mode, invisible_ms: receive.invisible_ms };
-        let demand = Demand { source, is_serial, ..Demand::new(slots, receive.max_messages) };
         let mut poll = LongPoll::open(&self.messages, holder, demand, limits, deadline);
         let mut source = RelayedSource {
             core: self,
@@ -122,7 +121,7 @@ impl Messaging {
         let Some(answer) = poll.run(&mut source).await? else { return Ok(None) };
         // Apache's broker writes the duration of a retry into the message, where it cannot change.
         if !answer.is_from_waybill() || answer.body.is_empty() || broker.is_empty() {
-            return Ok(Some(RelayedAnswer { answer, is_tracked: false }));
+            return Ok(Some(RelayedAnswer { answer, is_renewed: false }));
         }
         let messages = self.messages.relayed_messages(answer.clone(), broker, holder.topic);
         if let Some(ages) = source.ages {
@@ -142,7 +141,7 @@ impl Messaging {
         let offer = Offer { broker, messages: messages.len(), leases_max: None };
         match self.register(holder, &messages, offer, terms, poll.slots) {
             Some(registered) if !registered.client_gone => {
-                Ok(Some(RelayedAnswer { answer, is_tracked: registered.tracked > 0 }))
+                Ok(Some(RelayedAnswer { answer, is_renewed: registered.tracked > 0 }))
             }
             _ => Err(BackendError::Unavailable("the consumer has left its group".into())),
         }
@@ -193,7 +192,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
         LoadQuery { group: group.into(), topic: topic.into(), ..LoadQuery::default() }
     }
 
-    /// Brokers do not know the ids of these holders. The receipt manager knows the tracked leases,
+    /// Brokers do not know the ids of these holders. The receipt manager knows the renewed leases,
     /// and the others last until their deadlines.
     fn recount(&self, due: PendingRecount) {
         let mut live = due.unrenewed_leases();

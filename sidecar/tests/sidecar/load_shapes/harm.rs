@@ -38,7 +38,11 @@ fn no_worker_has_more_than_64_jobs_without_proof() {
 
 #[test]
 fn a_client_that_a_high_guess_would_harm_gets_20_jobs_and_one_probe() {
-    for (intake, threads) in [(Intake::Unbounded, 1_000), (Intake::PoolWithoutDrain, 20)] {
+    for (intake, threads) in [
+        (Intake::Unbounded, 1_000),
+        (Intake::PoolWithoutDrain, 20),
+        (Intake::PoolWithDeadlines, 20),
+    ] {
         let client = Demand { intake, ..demand(Slots::Auto) };
         let outcome = simulate(&plain(180, 0, 600_000), client, threads, &[0]);
         assert_eq!(outcome.first_leases, 21, "{client:?}");
@@ -50,7 +54,7 @@ fn every_pool_reaches_its_size() {
     for (threads, work_ms) in
         [4, 20, 200].into_iter().flat_map(|it| [900, 3_000, 120_000].map(|ms| (it, ms)))
     {
-        for intake in [Intake::Pool, Intake::PoolWithoutDrain] {
+        for intake in [Intake::Pool, Intake::PoolWithDeadlines] {
             let client = Demand { intake, ..demand(Slots::Auto) };
             let ends = simulate(&plain(30 * threads, 0, work_ms), client, threads, &[0]).ends;
             let rounds = 20 * work_ms + work_ms / 2..25 * work_ms + work_ms / 2;

@@ -5,15 +5,9 @@ use std::time::Duration;
 use waybill_protocol::group_settings::RENEW;
 use waybill_protocol::grpc::v2::{self, Code};
 use waybill_protocol::internal::FOR_BUFFER;
-use waybill_protocol::remoting::codes::request;
-use waybill_protocol::remoting::{
-    BatchChangeInvisibleEntry, ChangedBy, Command, PopMessageRequestHeader,
-    PopMessageResponseHeader,
-};
-use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
-use waybill_sidecar::config::Config;
+use waybill_protocol::remoting::{BatchChangeInvisibleEntry, ChangedBy};
 
-use super::{BrokerRig, Client, PATIENCE, poll, remoting_config, resource, served, signed, until};
+use super::{BrokerRig, Client, poll, resource, served, signed, until};
 
 /// The lease of 30 s is looked at after 15, which leaves a stalled machine as much again.
 const SHORT_LEASES: &str =
@@ -104,34 +98,6 @@ async fn an_extended_lease_is_inherited(switch: &str) {
     assert_ne!(rig.leases("g").await[0]["changedBy"], "renewal");
 }
 
-/// A remoting consumer times its leases, and hangs in the first of two jobs.
-async fn a_remoting_consumers_buffer_outlasts_its_first_job() {
-    const LEASE_MS: i64 = 15_000;
-    let rig = BrokerRig::with_slots("a", "auto").await;
-    let sidecar = rig.sidecar("s", &remoting_config(false)).await;
-    let address = sidecar.remoting.expect("a remoting port").to_string();
-    let transport = RemoteTransport::new(remote_options(&Config::default()));
-    let mut pop = Command::request(request::POP_MESSAGE).with_header(&PopMessageRequestHeader {
-        consumer_group: "g".into(),
-        topic: "t".into(),
-        queue_id: -1,
-        max_msg_nums: 2,
-        invisible_time: LEASE_MS,
-        poll_time: 25_000,
-        ..Default::default()
-    });
-    pop.ext.set("bname", "a");
-    rig.fill("t", 2).await;
-    let answer = transport.call(&address, pop, PATIENCE).await.expect("an answer");
-    let header: PopMessageResponseHeader = answer.header().expect("messages");
-    assert!(header.invisible_time > LEASE_MS, "the client would not acknowledge a late job");
-    until("the second lease is extended", async || {
-        rig.leases("g").await[1]["invisibleTime"].as_i64() > Some(LEASE_MS + 10_000)
-    })
-    .await;
-    assert_eq!(rig.leases("g").await[0]["changes"], 0);
-}
-
 /// The cases share the wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_buffered_job_gets_its_whole_lease_also_from_another_sidecar() {
@@ -142,6 +108,5 @@ async fn a_buffered_job_gets_its_whole_lease_also_from_another_sidecar() {
         an_administrators_extension_stays(),
         an_extended_lease_is_inherited("enableGrpcChannelReceiptHandleRenew"),
         an_extended_lease_is_inherited("enableProxyAutoRenew"),
-        a_remoting_consumers_buffer_outlasts_its_first_job(),
     );
 }
