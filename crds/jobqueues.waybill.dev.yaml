@@ -230,6 +230,22 @@ spec:
                             x-kubernetes-validations:
                               - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
                                 rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
+                          jobTimeout:
+                            description: How long one attempt may take. The job queue's timeout applies too.
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                                rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
+                          maxRetryDelay:
+                            description: "The longest delay of a retry, instead of the job queue's."
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                                rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                           messageGroup:
                             description: "The order key, in an ordered job queue."
                             nullable: true
@@ -245,6 +261,28 @@ spec:
                               type: string
                             description: The application's own properties.
                             type: object
+                          retries:
+                            description: "Attempts after the first, instead of the job queue's."
+                            format: int32
+                            maximum: 1000000.0
+                            minimum: 0.0
+                            nullable: true
+                            type: integer
+                          retryDelay:
+                            description: "The delay of the first retry, instead of the job queue's."
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                                rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
+                          retryJitterPercent:
+                            description: "The percentage by which chance may shorten a retry's delay, instead of the job queue's."
+                            format: int64
+                            maximum: 100.0
+                            minimum: 0.0
+                            nullable: true
+                            type: integer
                           tag:
                             description: "The tag. For a library's worker, this is the name of the function."
                             nullable: true
