@@ -12,7 +12,8 @@ const ERROR = { code: "BAD_REQUEST", message: "unknown field `partial`", retryab
 for (const apiLevel of [undefined, 1]) {
   it(`names a sidecar of 0.4.0 at once, after a first response of level ${apiLevel}`, async (t) => {
     const server = createServer((request, response) => {
-      response.statusCode = request.method === "PUT" ? 200 : 400;
+      const isKnown = request.method === "PUT" && request.url === "/v1/queues/q";
+      response.statusCode = isKnown ? 200 : 400;
       response.end(JSON.stringify({ apiLevel, settings: {}, error: ERROR }));
     }).listen(0, "127.0.0.1");
     t.after(() => server.close().closeAllConnections());

@@ -98,7 +98,8 @@ def test_settings(cluster: Cluster) -> None:
     sidecar, (broker,) = cluster.sidecar, cluster.brokers
     assert sidecar.call("queues/q", status=404)["error"]["code"] == "QUEUE_NOT_FOUND"
     made = put(sidecar, "q", retries=5, rateLimit=None)
-    assert made == {"name": "q", "created": True, "paused": False, "settings": DEFAULTS}
+    expected = {"name": "q", "created": True, "paused": False, "apiLevel": 1, "settings": DEFAULTS}
+    assert made == expected
     wanted = {
         "retries": 0, "retryDelayMs": 0, "maxRetryDelayMs": 1500, "jobTimeoutMs": 6e4,
         "stallTimeoutMs": 9000, "expireAfterMs": DAY_MS, "keepFailedMs": 400 * DAY_MS,

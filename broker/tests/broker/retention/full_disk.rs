@@ -239,6 +239,8 @@ fn however_a_disk_fills_nothing_is_dropped_in_vain_and_sends_resume() {
     // On a large disk, no request is refused by chance.
     let mut each = ALL_WORK.map(|work| Step::Work(work, 4)).to_vec();
     each.extend([Step::Lanes(1), Step::ShortDelays(1), Step::TimePasses, Step::Restart]);
+    // The leases from before a restart are copied once their workers have stayed away.
+    each.extend([Step::Work(Work::Checkpoints, 4), Step::Restart, Step::Work(Work::Outage, 4)]);
     runtime.block_on(fill_and_recover(40, 75, &each, &mut unseen.borrow_mut()));
     let result =
         TestRunner::new_with_rng(config, seeded).run(&disks, |(segments, ratio, steps)| {
