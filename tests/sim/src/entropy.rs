@@ -38,3 +38,10 @@ pub unsafe extern "C" fn getrandom(
     }
     length.cast_signed()
 }
+
+/// Replaces the C library's `getpid`. A sidecar's id contains the process id, and a request that is
+/// one digit longer changes the rest of a run.
+#[unsafe(no_mangle)]
+pub extern "C" fn getpid() -> libc::pid_t {
+    1_000
+}
