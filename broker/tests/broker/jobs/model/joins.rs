@@ -3,6 +3,7 @@
 //! After each operation, a parent must be snoozed with the right progress exactly while a child
 //! is unfinished, and must read the results of its first run's children whatever was dropped.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
@@ -28,6 +29,8 @@ struct Parent {
     state: JobState,
     /// For each join so far, the state and the result of each child.
     joins: Vec<Vec<(JobState, String)>>,
+    /// The time of each child's latest end.
+    end_times: BTreeMap<String, i64>,
 }
 
 impl Parent {
@@ -120,6 +123,18 @@ struct Family {
     rng: TestRng,
     parents: Vec<Parent>,
     tasks: JoinHandle<()>,
+}
+
+/// Waits until a row of some join has the end at this time.
+async fn await_copy(rig: &Rig, ended_ms: i64) {
+    let rows = || rig.broker.core().state.store().scan(Keyspace::Meta, b"join/").unwrap();
+    let time = format!(",{ended_ms},");
+    let copied = async {
+        while !rows().iter().any(|(_, row)| String::from_utf8_lossy(row).contains(&time)) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    assert!(tokio::time::timeout(LIMIT, copied).await.is_ok(), "{time} {:?}", rows());
 }
 
 impl Family {
@@ -245,6 +260,7 @@ impl Family {
         // A redriven child may outlive its parent.
         if let Some(parent) = self.parents.iter_mut().find(|known| known.id == parent) {
             parent.joins[join.parse::<usize>().unwrap()][index.parse::<usize>().unwrap()] = end;
+            parent.end_times.insert(id.to_string(), rig.clock_now());
             let (ended, count) = parent.progress();
             if parent.state == Retrying && ended == count {
                 parent.state = Waiting;
@@ -279,7 +295,6 @@ impl Family {
         rig.redrive(PARENTS).await;
         let failed = self.parents.iter_mut().filter(|parent| parent.state == Failed);
         failed.for_each(|parent| parent.state = Waiting);
-        // A purge must not overtake the copies of these ends, which no status shows.
         for _parent in 0..self.parents.len() {
             self.compare(rig).await;
             self.run_parent(rig).await;
@@ -287,6 +302,14 @@ impl Family {
     }
 
     async fn compare(&self, rig: &Rig) {
+        // The status of a parent that is due shows no copies, and a purge must not overtake them.
+        for parent in &self.parents {
+            if !matches!(parent.state, Succeeded | Cancelled) {
+                for ended_ms in parent.end_times.values() {
+                    await_copy(rig, *ended_ms).await;
+                }
+            }
+        }
         for parent in self.parents.iter().filter(|parent| !parent.state.has_ended()) {
             let (ended, count) = parent.progress();
             let progress =
