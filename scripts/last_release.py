@@ -10,8 +10,10 @@ from first_release import ROOT, extract, replace_in
 
 EXCEPTIONS = ROOT / "scripts" / "last_release.tsv"
 # The kinds of row in that file. A wrong result must differ today. A check that the release's own
-# program fails by chance may have either result.
+# program fails by chance may have either result. One that judges a whole JSON object, or every
+# command, may fail for an addition, which is no break.
 WRONG = "wrong"
+ADDED = "added"
 CHANCE = "chance"
 # The place where a release's tests run a command to its end. The variable is read at run time, so
 # the runs with and without a terminal share one build.
@@ -48,8 +50,8 @@ def read_rows(text: str) -> list[Row]:
         if len(fields) != 5 or not all(fields):
             raise ValueError(f"give a release, a suite, a check, a kind and a reason: {line}")
         row = Row(*fields)
-        if row.version not in RELEASES or row.kind not in (WRONG, CHANCE):
-            raise ValueError(f"name a known release, and the kind {WRONG} or {CHANCE}: {line}")
+        if row.version not in RELEASES or row.kind not in (WRONG, ADDED, CHANCE):
+            raise ValueError(f"name a known release, and {WRONG}, {ADDED} or {CHANCE}: {line}")
         rows.append(row)
     return rows
 
@@ -130,8 +132,8 @@ class Release:
             self.cargo("build", *(f"--bin={name}" for name in PROGRAMS), "--test=operator")
 
     def corrected(self, suite: str) -> set[str]:
-        """Returns the checks of a suite in which this release had a wrong result."""
-        return self._excused(suite, WRONG)
+        """Returns the checks of a suite whose results must differ from this release's."""
+        return self._excused(suite, WRONG) | self._excused(suite, ADDED)
 
     def by_chance(self, suite: str) -> set[str]:
         """Returns the checks of a suite that this release's own program fails by chance."""
