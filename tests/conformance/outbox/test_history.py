@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-from harness import LIMIT_S, command, servers
+from harness import LIMIT_S, command, ports, servers
 from harness.waiting import until
 from outbox_site import Shop, running_cluster
 from pooler import Pooler
@@ -26,11 +26,13 @@ class History:
     def __init__(self, stack, folder, cluster, brokers):
         settings = {"mappedFileSizeCommitLog": 16 << 20, "autoCreateTopicEnable": True}
         settings["autoCreateSubscriptionGroup"] = True
+        places = {f"broker-{number}": ports.address() for number in range(brokers)}
+        addresses = ";".join(places.values())
+        settings["clusterBrokers"] = addresses
         self.brokers = [
-            stack.enter_context(servers.broker(folder / name, brokerName=name, **settings))
-            for name in (f"broker-{number}" for number in range(brokers))
+            stack.enter_context(servers.broker(folder / name, place, brokerName=name, **settings))
+            for name, place in places.items()
         ]
-        addresses = ";".join(broker.address for broker in self.brokers)
         self.sidecar = stack.enter_context(servers.sidecar(folder, addresses))
         self.shop = Shop(stack, folder, cluster, self.sidecar.address)
         self.shop.install()
