@@ -34,7 +34,7 @@ pub(super) fn creates(request: &ScheduleRequest) -> bool {
     }
 }
 
-/// Answers a request that creates nothing, for a queue that has never had a schedule.
+/// Returns the response to a request that creates nothing, if its queue has never had a schedule.
 pub(super) fn answer_without_home(
     queue: &Queue<'_>,
     request: &ScheduleRequest,
@@ -259,7 +259,7 @@ fn view(queue: &Queue<'_>, name: &str, row: ScheduleRow, calendars: &mut Calenda
     Schedule { name: name.to_owned(), definition, owner, paused, next, last_job, error }
 }
 
-/// Answers a change. Its sender needs no right to read jobs, so it sees none.
+/// Returns the response to a change. It shows no job, since a change needs no permission to read.
 fn confirmation(queue: &Queue<'_>, name: &str, row: ScheduleRow, changed: bool) -> ScheduleAnswer {
     let definition = Definition { job: JobTemplate::default(), ..row.definition };
     let row = ScheduleRow { definition, last_job: None, ..row };

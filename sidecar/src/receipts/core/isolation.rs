@@ -49,7 +49,7 @@ impl ReceiptTable {
         let owner = self.entries.get(slot).and_then(|entry| self.names.owners.get(entry.owner));
         let client = owner.and_then(|owner| self.names.clients.get(owner.client));
         let delay_ms = self.policy.clear_invisible_ms.max(0);
-        // A user who has raised the delay may be waiting for the dead worker's subprocesses.
+        // A raised delay may be meant to let the dead worker's subprocesses end.
         let is_raised = delay_ms > Policy::default().clear_invisible_ms;
         if !is_raised && client.is_some_and(|client| client.is_certainly_dead) {
             0
