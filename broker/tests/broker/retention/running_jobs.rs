@@ -22,6 +22,7 @@ async fn only_jobs(segments: u64, ratio: u64) -> Site {
 async fn crowd_with_checkpoints(site: Site) -> (Site, Vec<Got>) {
     let jobs = site.start_jobs(200).await;
     for job in jobs.iter().chain(&jobs) {
+        site.until_index_keeps_up().await;
         report(&site.rig, job, checkpoint(&"c".repeat(8_000))).await;
     }
     // After this, the index keeps its size.

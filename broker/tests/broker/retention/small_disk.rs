@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use parking_lot::Mutex;
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::message::{BatchItem, encode_batch};
-use waybill_store::{Health, QueueKey, RealDisk, Store};
+use waybill_store::{Admit, Health, QueueKey, RealDisk, Store, StoreError};
 
 use super::*;
 use crate::support::LIMIT;
@@ -283,6 +283,15 @@ impl Site {
             || store.reserved_space().missing > 0 && self.disk.free() >= SMALL_SEGMENT;
         let has_room = || store.health() == Health::DiskFull && self.disk.free() > SMALL_SEGMENT;
         while store.is_removing() || can_reserve() || has_room() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// The store refuses new rows while its index lags by 2 MiB, which a slow disk soon does.
+    pub(super) async fn until_index_keeps_up(&self) {
+        let start = std::time::Instant::now();
+        while matches!(self.store().admit(Admit::Append), Err(StoreError::Busy)) {
+            assert!(start.elapsed() < 3 * LIMIT, "the index is written");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
