@@ -6,9 +6,9 @@ use crate::core::ledger::{DeliveryRef, LeaseChange, LeaseEvent};
 impl Settler {
     /// Returns the change for a job that is about to expire behind an unfinished one.
     ///
-    /// The job may never have begun, so an expiry uses no attempt. The worker may also hang, so the
-    /// lease is extended only if no other member could take the job. A lone worker would just get a
-    /// second copy of it.
+    /// The deadline stays, since the worker may hang in both jobs. But the job may also never have
+    /// begun, so its first expiry uses no attempt. Later ones do, or two jobs that always hang would
+    /// excuse each other for ever.
     pub(crate) fn change_for_stuck_job(
         &self,
         (group, topic): (&str, &str),
@@ -23,9 +23,12 @@ impl Settler {
             // Like any renewal, it must not undo a nack.
             return LeaseChange::for_buffer(delivery, invisible_ms);
         };
-        let client = state.holders.name(lease.holder).unwrap_or_default();
-        let has_other = state.members.lock().has_other(now_ms, group, &client);
-        let invisible_ms = if has_other { lease.deadline_ms() - now_ms } else { invisible_ms };
-        LeaseChange::new(delivery, invisible_ms, LeaseEvent::Change { counts: false })
+        let left_ms = lease.deadline_ms() - now_ms;
+        // The pop time of a first delivery may run a few milliseconds ahead of the clock.
+        let is_redelivery = lease.pop_time_ms - lease.first_pop_ms >= lease.invisible_ms / 2;
+        if is_redelivery {
+            return LeaseChange::for_buffer(delivery, left_ms);
+        }
+        LeaseChange::new(delivery, left_ms, LeaseEvent::Change { counts: false })
     }
 }

@@ -4,7 +4,7 @@ use waybill_protocol::internal::FOR_BUFFER;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command,
-    PopMessageRequestHeader, SubscriptionGroupConfig,
+    SubscriptionGroupConfig,
 };
 
 use crate::support::{Got, Rig};
@@ -44,21 +44,23 @@ async fn extend(rig: &Rig, job: &Got, may_be_stuck: bool) -> i64 {
 }
 
 #[tokio::test]
-async fn a_stuck_job_stays_with_a_lone_worker_and_its_attempt_counts_once_it_has_begun() {
+async fn the_attempt_of_a_stuck_job_counts_once_it_has_begun() {
     let (rig, job) = buffered_job().await;
-    assert_eq!(extend(&rig, &job, true).await, 2 * LEASE_MS - 1_000);
-    extend(&rig, &job, false).await;
+    extend(&rig, &job, true).await;
+    assert_eq!(extend(&rig, &job, false).await, 2 * LEASE_MS - 1_000);
     rig.clock.advance(LEASE_MS);
     assert!(rig.pop("g", "t", 1, LEASE_MS).await.is_empty());
 }
 
 #[tokio::test]
-async fn beside_another_worker_a_stuck_job_expires_in_time_and_uses_no_attempt() {
+async fn a_stuck_job_expires_in_time_and_only_its_first_expiry_uses_no_attempt() {
     let (rig, job) = buffered_job().await;
-    let client_id = Some("other".into());
-    let pop = PopMessageRequestHeader { client_id, ..rig.pop_command("g", "t", 1, LEASE_MS) };
-    rig.pop_raw(pop.clone()).await;
     assert_eq!(extend(&rig, &job, true).await, LEASE_MS);
     rig.clock.advance(1_000);
-    assert_eq!(rig.got(&rig.pop_raw(pop).await)[0].attempt(), 1);
+    let again = rig.pop("g", "t", 1, LEASE_MS).await.remove(0);
+    assert_eq!(again.attempt(), 1);
+    rig.clock.advance(LEASE_MS - 1_000);
+    assert_eq!(extend(&rig, &again, true).await, LEASE_MS);
+    rig.clock.advance(1_000);
+    assert!(rig.pop("g", "t", 1, LEASE_MS).await.is_empty());
 }

@@ -26,14 +26,13 @@ impl ReceiptTable {
         let entry = self.entries.get(slot)?;
         let length_ms = self.first_lengths.get(&slot).copied().unwrap_or(entry.invisible_ms());
         let work = self.work(slot)?;
-        let is_later = |deadline: i64| deadline > entry.deadline.max(now);
         let from_start = work.since.saturating_add(length_ms);
-        if is_later(from_start) {
+        if from_start > entry.deadline.max(now) {
             return Some((Cause::BufferTime { may_be_stuck: false }, from_start - now));
         }
-        let from_now = now.saturating_add(length_ms).min(work.ends());
-        if is_later(from_now) && self.may_be_stuck(now, slot) {
-            return Some((Cause::BufferTime { may_be_stuck: true }, from_now - now));
+        // The client may hang in this job too, so it gets no more time.
+        if entry.deadline > now && self.may_be_stuck(now, slot) {
+            return Some((Cause::BufferTime { may_be_stuck: true }, entry.deadline - now));
         }
         None
     }

@@ -213,8 +213,7 @@ impl ReceiptTable {
         let awaited = self.entries.get(slot).is_some_and(|entry| entry.operations > 0);
         match result.and_then(|handle| self.check(slot, handle)) {
             Ok(handle) => {
-                let asked = sent_at.saturating_add(invisible_ms);
-                self.store_handle(slot, &handle, self.granted(slot, cause, &handle, asked));
+                self.store_handle(slot, &handle, sent_at.saturating_add(invisible_ms));
                 self.changed(now, slot, cause);
                 awaited.then_some(handle)
             }

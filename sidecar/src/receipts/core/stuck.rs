@@ -2,14 +2,12 @@
 //!
 //! A client begins jobs in the order of delivery, and a finished job frees a thread for the next.
 //! So every job has begun, up to the first open one after the latest that has finished. Of the rest
-//! nobody knows: they may hang side by side, or wait. Their broker decides what becomes of them.
+//! nobody knows: they may hang side by side, or wait. They expire in time, and their broker is
+//! told that they may not have begun.
 
 use std::{collections::HashMap, sync::Arc};
 
-use waybill_protocol::handle::ReceiptHandle;
-
 use super::{DropReason, ReceiptTable, completions::DeliveryOrder, entry::DueAction};
-use crate::batching::Cause;
 
 /// The time before a deadline from which a job counts as stuck. Until then, the one in front of it
 /// may end within its lease.
@@ -98,7 +96,7 @@ impl ReceiptTable {
     pub(super) fn may_be_stuck(&self, now: i64, slot: u32) -> bool {
         let Some(entry) = self.entries.get(slot) else { return false };
         let Some(owner) = self.names.owners.get(entry.owner) else { return false };
-        // Apache's broker would extend every such lease, also beside an idle worker.
+        // Only a Waybill broker knows what such a report means.
         if entry.deadline - now > STUCK_WITHIN_MS || !self.has_grace(slot) {
             return false;
         }
@@ -111,21 +109,5 @@ impl ReceiptTable {
         overdue.is_some_and(|job| {
             job.order < entry.order && job.message != (entry.queue_id, entry.offset)
         })
-    }
-
-    /// Returns the deadline after a change that has `asked` for one, and was answered by `handle`.
-    pub(super) fn granted(
-        &self,
-        slot: u32,
-        cause: Cause,
-        handle: &ReceiptHandle,
-        asked: i64,
-    ) -> i64 {
-        match (cause, self.entries.get(slot)) {
-            (Cause::BufferTime { may_be_stuck: true }, Some(entry)) => {
-                asked.min(entry.order.at().saturating_add(handle.invisible_time))
-            }
-            _ => asked,
-        }
     }
 }

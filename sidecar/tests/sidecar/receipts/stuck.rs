@@ -15,14 +15,12 @@ const POP_MS: i64 = 77;
 struct Scene {
     world: World,
     began: i64,
-    /// The broker then leaves the deadline of a stuck job as it is.
-    has_other_worker: bool,
 }
 
 impl Scene {
-    fn new(has_other_worker: bool) -> Self {
+    fn new() -> Self {
         let world = World::new();
-        Self { began: world.now, world, has_other_worker }
+        Self { began: world.now, world }
     }
 
     fn deliver(&mut self, offset: i64) -> ReceiptHandle {
@@ -47,9 +45,7 @@ impl Scene {
                 if is_stuck {
                     stuck.insert(answer.offset);
                 }
-                if !(is_stuck && self.has_other_worker) {
-                    answer.invisible_time = POP_MS + world.now - self.began + ms - answer.pop_time;
-                }
+                answer.invisible_time = POP_MS + world.now - self.began + ms - answer.pop_time;
                 world.settle(&batch, item, ms, Ok(answer));
             }
             world.core.end_request(batch.lane);
@@ -66,35 +62,42 @@ impl Scene {
 }
 
 #[test]
-fn the_buffer_behind_a_long_job_keeps_its_leases_and_that_job_does_not() {
-    let mut scene = Scene::new(false);
-    let [long, second, third] = [0, 1, 2].map(|offset| scene.deliver(offset));
-    assert_eq!(scene.run_for(3 * LEASE + 10_000), [1, 2]);
-    assert_eq!(scene.world.newest(&long), None);
-    scene.world.core.record_untracked_end(scene.world.now, HOLDER, long.pop_time);
-    scene.run_for(LEASE - 1_000);
-    scene.ack(&second);
-    // The last job has begun now, and hangs.
-    assert!(scene.run_for(LEASE + 200).is_empty());
-    assert_eq!(scene.world.newest(&third), None);
-}
-
-#[test]
-fn a_job_behind_an_expired_one_is_stuck_up_to_the_job_timeout() {
-    let mut scene = Scene::new(false);
-    scene.deliver(0);
-    assert!(scene.run_for(LEASE + 200).is_empty());
-    scene.deliver(1);
-    let timeout_ms = scene.world.core.policy().renew_max_time_ms;
-    assert_eq!(scene.run_for(timeout_ms - 1_000), [1]);
-    assert_eq!(scene.world.tracked(), 1);
-    scene.run_for(1_200);
+fn the_jobs_behind_a_long_one_are_reported_and_expire_with_it() {
+    let mut scene = Scene::new();
+    for offset in 0..3 {
+        scene.deliver(offset);
+    }
+    assert_eq!(scene.run_for(LEASE + 200), [1, 2]);
     assert_eq!(scene.world.tracked(), 0);
 }
 
 #[test]
+fn a_job_behind_an_expired_one_is_reported_and_expires_in_time() {
+    let mut scene = Scene::new();
+    scene.deliver(0);
+    assert!(scene.run_for(LEASE + 200).is_empty());
+    scene.deliver(1);
+    assert_eq!(scene.run_for(LEASE + 200), [1]);
+    assert_eq!(scene.world.tracked(), 0);
+}
+
+#[test]
+fn the_late_end_of_an_expired_job_gives_the_next_one_a_whole_lease() {
+    let mut scene = Scene::new();
+    let long = scene.deliver(0);
+    scene.run_for(LEASE + 200);
+    let next = scene.deliver(1);
+    scene.run_for(LEASE / 2);
+    scene.world.core.record_untracked_end(scene.world.now, HOLDER, long.pop_time);
+    assert!(scene.run_for(LEASE - 1_000).is_empty());
+    assert_eq!(scene.world.tracked(), 1);
+    assert!(scene.run_for(1_200).is_empty());
+    assert_eq!(scene.world.newest(&next), None);
+}
+
+#[test]
 fn a_job_is_not_stuck_behind_its_own_last_attempt() {
-    let mut scene = Scene::new(false);
+    let mut scene = Scene::new();
     for _attempt in 0..3 {
         scene.deliver(0);
         assert!(scene.run_for(LEASE + 200).is_empty());
@@ -103,7 +106,7 @@ fn a_job_is_not_stuck_behind_its_own_last_attempt() {
 
 #[test]
 fn the_end_of_a_later_job_shows_that_the_earlier_ones_have_begun() {
-    let mut scene = Scene::new(false);
+    let mut scene = Scene::new();
     let jobs = [0, 1, 2].map(|offset| scene.deliver(offset));
     scene.ack(&jobs[2]);
     assert!(scene.run_for(LEASE + 200).is_empty());
@@ -113,8 +116,8 @@ fn the_end_of_a_later_job_shows_that_the_earlier_ones_have_begun() {
 }
 
 #[test]
-fn a_lease_that_the_broker_has_not_extended_is_still_saved_by_a_last_minute_end() {
-    let mut scene = Scene::new(true);
+fn a_lease_that_was_reported_as_stuck_is_still_saved_by_a_last_minute_end() {
+    let mut scene = Scene::new();
     let [first, second] = [0, 1].map(|offset| scene.deliver(offset));
     assert_eq!(scene.run_for(LEASE - 1_000), [1]);
     scene.ack(&first);
