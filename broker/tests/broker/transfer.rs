@@ -131,9 +131,8 @@ impl Pair {
         Self { source: self.source.reopen(), ..self }
     }
 
-    /// Returns the source's answers to requests that come after the target has stored a shipment.
-    /// The transfer is then abandoned.
-    pub(crate) async fn during_a_shipment(&self, requests: Vec<Command>) -> Vec<Command> {
+    /// Does `work` after the target has stored a shipment. The transfer is then abandoned.
+    pub(crate) async fn during_a_shipment<T>(&self, work: impl Future<Output = T>) -> T {
         self.set_read_only(true);
         *self.fault.lock() = Fault::Unanswered;
         // Unless it is polled, the transfer does not notice that its connection has closed.
@@ -143,12 +142,9 @@ impl Pair {
             () = self.unanswered.notified() => {}
             answer = &mut transfer => panic!("no shipment: {answer:?}"),
         }
-        let mut answers = Vec::new();
-        for request in requests {
-            answers.push(self.source.call(request).await);
-        }
+        let result = work.await;
         *self.fault.lock() = Fault::None;
-        answers
+        result
     }
 
     async fn group(&self, name: &str, is_ordered: bool, retries: i32) {

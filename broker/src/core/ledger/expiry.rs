@@ -3,7 +3,7 @@
 use super::Ledger;
 use super::queue::Queue;
 use super::reader::{MessageReader, Verdict};
-use super::types::LedgerChange;
+use super::types::{DeliveryRef, LedgerChange};
 
 /// One step of the sweep of a queue.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl Ledger {
         // A pull consumer may be working on any message of its queue.
         let queue = self.queues.get_mut(&args.queue).filter(|queue| !queue.is_claimed())?;
         let start = queue.progress.next;
-        let mut next = sweep_rows(queue, args, reader, changes);
+        let mut next = sweep_rows(queue, args, &self.leaving, reader, changes);
         if next.is_none() && !args.rows_only && sweep_unread(queue, args, reader) {
             next = Some(u64::MAX);
         }
@@ -51,6 +51,7 @@ impl Ledger {
 fn sweep_rows(
     queue: &mut Queue,
     args: SweepArgs,
+    leaving: &[DeliveryRef],
     reader: &mut dyn MessageReader,
     changes: &mut Vec<LedgerChange>,
 ) -> Option<u64> {
@@ -58,6 +59,11 @@ fn sweep_rows(
     let offsets: Vec<u64> = idle.map(|(offset, _)| offset).take(args.scan_max + 1).collect();
     for &offset in offsets.iter().take(args.scan_max) {
         let Some(row) = queue.get(offset) else { continue };
+        // The copy of a job that is on its way to another broker expires there.
+        let delivery = DeliveryRef { queue: args.queue, offset, pop_time_ms: row.pop_time_ms };
+        if leaving.contains(&delivery) {
+            continue;
+        }
         match reader.examine_row(args.queue, offset, row) {
             Verdict::Stop => return Some(offset),
             Verdict::Deliver => {}

@@ -137,8 +137,8 @@ async fn a_cancel_is_refused_while_it_would_miss_the_copy() {
             end_next(&pair.source, SNOOZE).await;
         }
         let request = about_t(own::CANCEL_MESSAGE, &[("messageId", "a")]);
-        let answers = pair.during_a_shipment(vec![request.clone()]).await;
-        assert_eq!(answers[0].code, response::SYSTEM_BUSY, "{is_snoozed}");
+        let answer = pair.during_a_shipment(pair.source.call(request.clone())).await;
+        assert_eq!(answer.code, response::SYSTEM_BUSY, "{is_snoozed}");
         // A sidecar cancels a job on each broker that has it.
         for rig in [&pair.source, &pair.target] {
             rig.ok(request.clone()).await;
@@ -154,7 +154,22 @@ async fn a_retry_is_refused_while_it_would_miss_the_copy() {
     send(&pair.source, "a", &[]).await;
     end_next(&pair.source, RETRY).await;
     let request = about_t(own::RETRY_JOBS, &[]).with_json(&JobSelection::default());
-    let answers = pair.during_a_shipment(vec![request]).await;
-    assert_eq!(answers[0].code, response::SYSTEM_BUSY);
+    let answer = pair.during_a_shipment(pair.source.call(request)).await;
+    assert_eq!(answer.code, response::SYSTEM_BUSY);
     assert_eq!(delay_ms(&pair.source, "a").await, YEAR);
+}
+
+#[tokio::test]
+async fn a_job_does_not_expire_at_its_old_broker_while_its_copy_is_on_the_way() {
+    let pair = pair(json!({ "expireAfterMs": HOUR })).await;
+    send(&pair.source, "a", &[]).await;
+    end_next(&pair.source, RETRY).await;
+    let sweep = async |rig: &Rig| {
+        rig.clock.advance(HOUR);
+        rig.broker.core().settle.expire_jobs().await.unwrap()
+    };
+    assert_eq!(pair.during_a_shipment(sweep(&pair.source)).await, 0);
+    assert_eq!(sweep(&pair.target).await, 1);
+    // The shipment was never confirmed, so the job is the old broker's again.
+    assert_eq!(sweep(&pair.source).await, 1);
 }
