@@ -107,17 +107,27 @@ impl Messaging {
         let _permit = caller.admit_call()?;
         self.access.authorize(&caller.identity, subscription.needs_to(Operation::ChangeJobs))?;
         let query = query(subscription, name)?;
+        match self.find_and_cancel(query).await {
+            // A broker says the same of a job that it has just transferred.
+            Err(BackendError::TooLate(_) | BackendError::MessageNotFound(_)) => {
+                Ok(self.find_and_cancel(query).await?)
+            }
+            result => Ok(result?),
+        }
+    }
+
+    async fn find_and_cancel(&self, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
         let mut found = self.messages.find_jobs(query).await?;
         let before = choose(&mut found, query)?;
         let status = &before.status;
         if status.state.has_ended() && status.state != JobState::Cancelled {
             let reason = format!("the job has already ended: {}", status.state.word());
-            return Err(BackendError::TooLate(reason).into());
+            return Err(BackendError::TooLate(reason));
         }
         if status.other_unfinished > 0 {
             let id = &status.message_id;
             let reason = format!("several jobs have this key, such as {id}; name one by its id");
-            return Err(BackendError::Illegal(reason).into());
+            return Err(BackendError::Illegal(reason));
         }
         // A repeated send may have left the job on several brokers.
         for job in found.jobs.iter().map(|job| &job.status).filter(|job| !job.state.has_ended()) {
@@ -127,12 +137,15 @@ impl Messaging {
     }
 
     pub(super) async fn find_job(&self, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
-        let job = choose(&mut self.messages.find_jobs(query).await?, query)?;
-        if job.cause.is_none() {
-            return Ok(job);
+        match choose(&mut self.messages.find_jobs(query).await?, query) {
+            Ok(job) if job.cause.is_none() => Ok(job),
+            // A transfer between the answers of two brokers hides the job from both. It leaves an
+            // end without a record, or nothing at all of a delayed job.
+            Ok(_) | Err(BackendError::MessageNotFound(_)) => {
+                choose(&mut self.messages.find_jobs(query).await?, query)
+            }
+            Err(error) => Err(error),
         }
-        // A transfer between the answers of two brokers hides the job from both.
-        choose(&mut self.messages.find_jobs(query).await?, query)
     }
 
     async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobRecord, Problem> {

@@ -29,8 +29,21 @@ pub(crate) struct Findings {
     pub(crate) unavailable: Vec<Unavailable>,
     /// Index and broker of each job whose id is pending all the same.
     disputed: Vec<(usize, String)>,
-    /// Whether a job has ended without a record, as it does on a broker that transfers it.
+    /// Whether a job has ended without a record, as it does on a broker that transfers it, or is
+    /// unknown, as a delayed job is after its transfer.
     may_have_moved: bool,
+}
+
+impl Findings {
+    /// Returns the findings of a second look. A job that only this look misses has moved during it.
+    fn updated(self, mut later: Self) -> Self {
+        for (first, second) in self.each.into_iter().zip(&mut later.each) {
+            if matches!(second, Finding::NotFound) {
+                *second = first;
+            }
+        }
+        later
+    }
 }
 
 type Answer = (String, Result<Statuses, BackendError>);
@@ -123,7 +136,8 @@ impl Messaging {
         let found = complete(&brokers, &names, query, first.unwrap_or_default()).await?;
         if found.may_have_moved && names.len() > 1 {
             // A transfer between the answers of two brokers hides the job from both.
-            return complete(&brokers, &names, query, Vec::new()).await;
+            let later = complete(&brokers, &names, query, Vec::new()).await?;
+            return Ok(found.updated(later));
         }
         Ok(found)
     }
@@ -209,7 +223,10 @@ fn combine(ids: usize, answers: Vec<Answer>) -> Result<Findings, BackendError> {
                     job.cause.is_some() || job.status.state == JobState::Finished;
                 Finding::Job(Box::new(job))
             }
-            None if !is_pending && is_complete => Finding::NotFound,
+            None if !is_pending && is_complete => {
+                found.may_have_moved = true;
+                Finding::NotFound
+            }
             _ => {
                 found
                     .disputed
@@ -220,4 +237,26 @@ fn combine(ids: usize, answers: Vec<Answer>) -> Result<Findings, BackendError> {
         found.each.push(finding);
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the findings about two ids, of which the second broker has those in `pending`.
+    fn look(pending: Vec<usize>) -> Findings {
+        let source = ("source".to_owned(), Ok(Statuses::default()));
+        let target = ("target".to_owned(), Ok(Statuses { jobs: Vec::new(), pending }));
+        combine(2, vec![source, target]).expect("findings")
+    }
+
+    #[test]
+    fn a_job_is_unknown_only_if_two_looks_miss_it() {
+        let first = look(vec![1]);
+        assert!(first.may_have_moved);
+        let found = first.updated(look(vec![0]));
+        assert!(matches!(found.each[..], [Finding::Pending, Finding::Pending]));
+        let found = look(vec![1]).updated(look(vec![1]));
+        assert!(matches!(found.each[..], [Finding::NotFound, Finding::Pending]));
+    }
 }
