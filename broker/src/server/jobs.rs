@@ -1,9 +1,10 @@
 //! Waybill's requests that cancel a single job, or change many.
 
 use waybill_ops::access::remoting::READER;
-use waybill_protocol::internal::jobs::{ACTION, JobAction, JobFilter};
+use waybill_protocol::internal::jobs::{ACTION, ChangedJobs, JobAction, JobFilter};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
+use waybill_protocol::topic::perm;
 
 use super::admin::redrive::redrive_jobs;
 use super::joins::with_children;
@@ -60,7 +61,14 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
         JobAction::Retry => core.manage.retry_jobs(group, topic, &filter).await?,
         JobAction::Run => core.manage.run_jobs(group, topic, &filter).await?,
         JobAction::Cancel => {
-            with_children(broker, core.manage.cancel_jobs(group, topic, &filter)).await?
+            let selected =
+                with_children(broker, core.manage.cancel_jobs(group, topic, &filter)).await?;
+            let is_draining = broker.effective_config().permission() & perm::WRITE == 0;
+            if is_draining && !filter.selection.dry_run {
+                let page = ChangedJobs { selected, is_draining, ..ChangedJobs::default() };
+                return Ok(ok().with_json(&page));
+            }
+            selected
         }
         JobAction::Redrive => {
             let page = redrive_jobs(broker, (group, topic), filter).await?;

@@ -46,6 +46,7 @@ pub(crate) async fn redrive_jobs(
     };
     let RedriveAnswer { moved, refused, next, .. } = redrive_page(broker, &selection).await?;
     Ok(ChangedJobs {
+        is_draining: false,
         selected: SelectedJobs {
             jobs: moved.len() as u64,
             examples: moved.into_iter().take(EXAMPLES_MAX).map(|it| it.message_id).collect(),

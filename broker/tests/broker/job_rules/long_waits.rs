@@ -1,6 +1,7 @@
 //! A snooze or a retry's delay of up to a year, also while its job changes brokers.
 
 use serde_json::json;
+use waybill_protocol::internal::jobs::ChangedJobs;
 use waybill_protocol::job::{CHECKPOINT, JobOutcome, JobState, Progress, Report};
 use waybill_protocol::message::properties::SHARDING_KEY;
 use waybill_protocol::remoting::JobSelection;
@@ -172,4 +173,19 @@ async fn a_job_does_not_expire_at_its_old_broker_while_its_copy_is_on_the_way() 
     assert_eq!(sweep(&pair.target).await, 1);
     // The shipment was never confirmed, so the job is the old broker's again.
     assert_eq!(sweep(&pair.source).await, 1);
+}
+
+#[tokio::test]
+async fn a_draining_broker_tells_a_cancel_that_jobs_may_have_moved() {
+    let pair = pair(json!({})).await;
+    send(&pair.source, "a", &[]).await;
+    assert_eq!(pair.transfer().await, 1);
+    let is_told = async |rig: &Rig, dry_run: bool| {
+        let selection = JobSelection { dry_run, ..JobSelection::default() };
+        let answer = rig.ok(about_t(own::CANCEL_JOBS, &[]).with_json(&selection)).await;
+        answer.json::<ChangedJobs>().unwrap().is_draining
+    };
+    assert!(is_told(&pair.source, false).await);
+    assert!(!is_told(&pair.source, true).await, "a second walk would count jobs twice");
+    assert!(!is_told(&pair.target, false).await);
 }

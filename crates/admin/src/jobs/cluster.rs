@@ -181,9 +181,15 @@ impl Jobs<'_> {
                 super::change(self.group, self.topic, action, &filter)
             };
             let pages = survey.ask(request).await;
+            let has_drain = pages.iter().any(|(_, page)| page.is_draining);
             for (broker, page) in pages {
                 total.add(&page);
-                cursors.insert(broker, page.selected.next);
+                if has_drain && !page.is_draining {
+                    // Jobs may still arrive there, so its walk begins anew after the draining ones'.
+                    cursors.remove(&broker);
+                } else {
+                    cursors.insert(broker, page.selected.next);
+                }
             }
         }
         let next = (!survey.open.is_empty()).then(|| encode(action.word(), &cursors));
@@ -272,6 +278,8 @@ fn decode<T: DeserializeOwned + Default>(kind: &str, text: Option<&str>) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use futures::FutureExt;
 
     use super::*;
@@ -302,5 +310,39 @@ mod tests {
         let jobs = Jobs { brokers: &HalfUpgraded, group: "q", topic: "q" };
         let counted = jobs.counts().now_or_never().expect("no wait").expect("counts");
         assert_eq!(counted.unavailable, [Unavailable::too_old("old".to_owned())]);
+    }
+
+    /// The source moves its only job just after the target's first answer.
+    #[derive(Default)]
+    struct ScalingDown {
+        has_moved: AtomicBool,
+    }
+
+    impl Brokers for ScalingDown {
+        fn names(&self) -> Vec<String> {
+            vec!["target".to_owned(), "source".to_owned()]
+        }
+
+        fn call<'a>(
+            &'a self,
+            name: &'a str,
+            _request: Command,
+        ) -> BoxFuture<'a, Result<Command, String>> {
+            let mut page = ChangedJobs { is_draining: name == "source", ..ChangedJobs::default() };
+            if !page.is_draining && self.has_moved.swap(true, Ordering::Relaxed) {
+                page.selected.jobs = 1;
+            }
+            Box::pin(async move { Ok(Command::response(response::SUCCESS, "").with_json(&page)) })
+        }
+    }
+
+    #[test]
+    fn a_cancel_reaches_a_job_that_moves_to_a_broker_which_has_answered() {
+        let brokers = ScalingDown::default();
+        let jobs = Jobs { brokers: &brokers, group: "q", topic: "q" };
+        let filter = JobFilter::default();
+        let cancel = jobs.change(JobAction::Cancel, &filter, None);
+        let changed = cancel.now_or_never().expect("no wait").expect("a result");
+        assert_eq!((changed.total.selected.jobs, changed.next), (1, None));
     }
 }

@@ -65,7 +65,20 @@ impl CancelArgs {
             let listed: String = previews.found.iter().map(|(_, it)| self.summary(it)).collect();
             consent.ask(format, &format!("{listed}Cancel them?")).await?;
         }
-        walk(consent.dry_run).await?.print(format, Tally::TOTALS, |tally| self.summary(tally))
+        let mut tallies = walk(consent.dry_run).await?;
+        let has_drain = tallies.found.iter().any(|(_, tally)| tally.is_draining);
+        if has_drain && tallies.is_cluster && tallies.outcome.is_ok() {
+            // Jobs may have moved to a broker that the walk had passed. No more can follow now.
+            let again = walk(false).await?;
+            tallies.outcome = again.outcome;
+            for (broker, more) in again.found {
+                match tallies.found.iter_mut().find(|(name, _)| *name == broker) {
+                    Some((_, tally)) => tally.add(more),
+                    None => tallies.found.push((broker, more)),
+                }
+            }
+        }
+        tallies.print(format, Tally::TOTALS, |tally| self.summary(tally))
     }
 
     fn summary(&self, tally: &Tally) -> String {

@@ -38,7 +38,7 @@ pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Resu
     let results = args.address.each(async |broker| redrive(args, topic, broker).await).await?;
     let mut total = ChangedJobs::default();
     results.found.iter().for_each(|(_, part)| total.add(part));
-    let ChangedJobs { selected, refused, refusals } = &total;
+    let ChangedJobs { selected, refused, refusals, .. } = &total;
     let refusals = refusals.iter().map(|(id, reason)| json!({"messageId": id, "reason": reason}));
     let printed = json!({
         "jobs": selected.jobs, "examples": selected.examples, "dryRun": args.dry_run,

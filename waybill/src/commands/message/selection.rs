@@ -4,7 +4,7 @@ use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
 use waybill_ops::text::printable;
-use waybill_protocol::internal::jobs::{ChangedJobs, JobAction, JobFilter};
+use waybill_protocol::internal::jobs::{ChangedJobs, EXAMPLES_MAX, JobAction, JobFilter};
 use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::{JobSelection, SelectedJobs};
 
@@ -75,6 +75,9 @@ pub(super) struct Tally {
     pub(super) delayed: u64,
     examples: Vec<String>,
     pub(super) dry_run: bool,
+    /// See [`ChangedJobs::is_draining`].
+    #[serde(skip)]
+    pub(super) is_draining: bool,
 }
 
 impl Selection {
@@ -102,7 +105,7 @@ impl Selection {
         let filter =
             JobFilter { selection, state: self.state, error: self.error.clone(), reader: None };
         let total = change_all(broker, (&self.group, &self.topic), action, filter).await?;
-        Ok(Tally::new(total.selected, dry_run))
+        Ok(Tally { is_draining: total.is_draining, ..Tally::new(total.selected, dry_run) })
     }
 }
 
@@ -131,6 +134,7 @@ pub(super) async fn change_all(
             }
         };
         total.add(&page);
+        total.is_draining |= page.is_draining;
         if page.selected.next.is_none() {
             return Ok(total);
         }
@@ -141,7 +145,16 @@ pub(super) async fn change_all(
 impl Tally {
     pub(super) fn new(selected: SelectedJobs, dry_run: bool) -> Self {
         let SelectedJobs { jobs, running, delayed, examples, .. } = selected;
-        Self { jobs, running, delayed, examples, dry_run }
+        Self { jobs, running, delayed, examples, dry_run, is_draining: false }
+    }
+
+    /// Adds the jobs of a further walk over the same broker.
+    pub(super) fn add(&mut self, more: Self) {
+        self.jobs += more.jobs;
+        self.running += more.running;
+        self.delayed += more.delayed;
+        self.examples.extend(more.examples);
+        self.examples.truncate(EXAMPLES_MAX);
     }
 
     /// The fields that add up over brokers.
