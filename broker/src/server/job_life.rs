@@ -8,7 +8,9 @@ use waybill_protocol::internal::jobs::{
     PageQuery, SEEN, StatusesQuery,
 };
 use waybill_protocol::internal::sessions::StopReason;
-use waybill_protocol::job::{JobList, JobName, JobState, Report, WAIT_MS_MAX, WITH_MESSAGE};
+use waybill_protocol::job::{
+    JobList, JobName, JobState, Report, ReportAnswer, WAIT_MS_MAX, WITH_MESSAGE,
+};
 use waybill_protocol::remoting::Command;
 
 use super::ack::refused;
@@ -51,11 +53,14 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
 
 fn answer_to(effect: Result<Effect, BrokerError>, shift_ms: i64) -> HandleAnswer {
     match effect {
-        Ok(Effect::Changed { pop_time_ms, invisible_ms }) => HandleAnswer {
-            invisible_time: Some(invisible_ms),
-            until: Some(pop_time_ms + invisible_ms + shift_ms),
-            ..HandleAnswer::default()
-        },
+        Ok(Effect::Changed { pop_time_ms, invisible_ms }) => {
+            let report = ReportAnswer {
+                invisible_time: Some(invisible_ms),
+                until: Some(pop_time_ms + invisible_ms + shift_ms),
+                ..ReportAnswer::default()
+            };
+            HandleAnswer { report, stop: None }
+        }
         Ok(Effect::Ended | Effect::Repeat) => HandleAnswer::default(),
         Ok(effect @ Effect::TooLate(refusal)) => rejection(&refused(&effect), Some(refusal.reason)),
         Ok(effect) => rejection(&refused(&effect), Some(StopReason::Lost)),
@@ -64,7 +69,9 @@ fn answer_to(effect: Result<Effect, BrokerError>, shift_ms: i64) -> HandleAnswer
 }
 
 fn rejection(error: &BrokerError, stop: Option<StopReason>) -> HandleAnswer {
-    HandleAnswer { code: error.code(), remark: error.to_string(), stop, ..HandleAnswer::default() }
+    let report =
+        ReportAnswer { code: error.code(), remark: error.to_string(), ..ReportAnswer::default() };
+    HandleAnswer { report, stop }
 }
 
 pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerResult {

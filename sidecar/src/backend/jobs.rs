@@ -123,10 +123,10 @@ impl MessageService {
         if answers.len() != batch.entries.len() {
             return Err(BackendError::unanswered_entry());
         }
-        let convert = |answer: HandleAnswer| match answer.code {
+        let convert = |answer: HandleAnswer| match answer.report.code {
             response::SUCCESS => Ok(answer),
             code => Err(RejectedReport {
-                error: from_response(&Command::response(code, answer.remark), subject),
+                error: from_response(&Command::response(code, answer.report.remark), subject),
                 stop: answer.stop,
             }),
         };

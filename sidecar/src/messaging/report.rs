@@ -221,7 +221,7 @@ impl Messaging {
         let result = match &answer {
             Ok(answer) => {
                 token.handle.invisible_time =
-                    answer.invisible_time.unwrap_or(before.invisible_time);
+                    answer.report.invisible_time.unwrap_or(before.invisible_time);
                 Ok(token.handle.clone())
             }
             Err(RejectedReport { error: lost @ BackendError::InvalidReceiptHandle(_), .. }) => {
@@ -248,7 +248,7 @@ impl Messaging {
             self.settle_leases(holder, vec![before], update, |_| ready(vec![result])).await;
         }
         match answer {
-            Ok(answer) => Ok(Reported { token, invisible_until_ms: answer.until }),
+            Ok(answer) => Ok(Reported { token, invisible_until_ms: answer.report.until }),
             Err(RejectedReport { error, stop: Some(reason) }) => {
                 Err(Problem::Stopped(error, reason))
             }

@@ -39,7 +39,7 @@ pub(super) async fn join(broker: &Broker, command: &Command) -> HandlerResult {
                 // The verdict on an empty report says why the delivery has ended.
                 let report = WorkerReport::new(delivery, Report::default());
                 let verdict = job_life::report_one(broker, command, report).await;
-                if verdict.code != response::SUCCESS {
+                if verdict.report.code != response::SUCCESS {
                     return Ok(respond(&verdict));
                 }
             }
@@ -99,7 +99,7 @@ async fn wait(
         Err(error) => return Err(error),
     };
     let answer = job_life::report_one(broker, command, WorkerReport::new(delivery, report)).await;
-    match (&parent, answer.code) {
+    match (&parent, answer.report.code) {
         (Some(parent), response::SUCCESS) => manage.check_condition(parent),
         // This fails if the delivery has ended, and then no other snooze can get the condition.
         (Some(parent), _) => drop(manage.set_condition(parent, None, false)),
@@ -111,7 +111,7 @@ async fn wait(
 /// A rejection has the answer as its body too, for the reason of the stop.
 fn respond(answer: &HandleAnswer) -> Command {
     let body = serde_json::to_vec(answer).unwrap_or_default();
-    Command::response(answer.code, answer.remark.clone()).with_body(body)
+    Command::response(answer.report.code, answer.report.remark.clone()).with_body(body)
 }
 
 pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {

@@ -16,7 +16,7 @@ async fn nack(rig: &Rig, got: &Got, outcome: JobOutcome, cause: NackCause) {
         cause,
     }];
     let request = command(own::REPORT_JOBS, &[]).with_json(&HandleReports { entries });
-    let answer = rig.ok(request).await.json::<HandleAnswers>().unwrap().entries.remove(0);
+    let answer = rig.ok(request).await.json::<HandleAnswers>().unwrap().entries.remove(0).report;
     assert_eq!(answer.code, response::SUCCESS, "{}", answer.remark);
 }
 

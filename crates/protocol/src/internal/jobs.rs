@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::sessions::StopReason;
-use crate::job::{JobRecord, JobState, JobStatus, Report};
+use crate::job::{JobRecord, JobState, JobStatus, Report, ReportAnswer};
 use crate::remoting::{JobSelection, JsonBody, SelectedJobs};
 
 /// The field of CHANGE_JOBS with the [`JobAction::word`].
@@ -289,21 +289,13 @@ impl NackCause {
     }
 }
 
-/// A [`ReportAnswer`](crate::job::ReportAnswer) with the reason for a lost lease.
+/// A [`ReportAnswer`] with the reason for a lost lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HandleAnswer {
-    /// A response code.
-    pub code: i32,
-    /// The text of a rejection.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub remark: String,
-    /// The invisible duration from the pop time, if the report has left the job unfinished.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub invisible_time: Option<i64>,
-    /// The same deadline in Unix milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub until: Option<i64>,
+    /// The answer as every sidecar reads it.
+    #[serde(flatten)]
+    pub report: ReportAnswer,
     /// Why the job was taken from the worker, if the report is too late.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop: Option<StopReason>,
