@@ -20,7 +20,7 @@ pub enum Cause {
     Renewal,
     /// With renewal off, the sidecar extends a lease for its job's time in the client's buffer.
     BufferTime {
-        /// The job may still be there. The deadline then stays, and the broker may spare an attempt.
+        /// The job may still be there. Its deadline stays, and the broker may spare an attempt.
         may_be_stuck: bool,
     },
     /// A simple consumer extends its lease.

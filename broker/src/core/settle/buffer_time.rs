@@ -7,7 +7,7 @@ impl Settler {
     /// Returns the change for a job that is about to expire behind an unfinished one.
     ///
     /// The deadline stays, since the worker may hang in both jobs. But the job may also never have
-    /// begun, so its first expiry uses no attempt. Later ones do, or two jobs that always hang would
+    /// begun, so its first expiry uses no attempt. Later ones do, or two jobs that hang would
     /// excuse each other for ever.
     pub(crate) fn change_for_stuck_job(
         &self,

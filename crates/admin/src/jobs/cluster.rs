@@ -185,7 +185,7 @@ impl Jobs<'_> {
             for (broker, page) in pages {
                 total.add(&page);
                 if has_drain && !page.is_draining {
-                    // Jobs may still arrive there, so its walk begins anew after the draining ones'.
+                    // Jobs may still arrive there, so its walk begins anew in the next round.
                     cursors.remove(&broker);
                 } else {
                     cursors.insert(broker, page.selected.next);

@@ -102,7 +102,7 @@ pub struct ChangedJobs {
     pub refused: u64,
     /// The ids of the first few, each with the reason.
     pub refusals: Vec<(String, String)>,
-    /// After a cancel: whether the broker drains, and so may have moved selected jobs to the others.
+    /// After a cancel: whether the broker drains, and so may have moved jobs to the others.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
 }
