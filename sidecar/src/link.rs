@@ -1,7 +1,7 @@
 //! A client's connection as its calls see it: the user who pays for it, and the side that ended it.
 //!
 //! Only a close by the client proves that it has departed. A silent client may be busy or
-//! suspended. A close from a worker's own socket is its death.
+//! suspended. A close from a local worker's own socket is its death.
 
 use std::io;
 use std::net::SocketAddr;
@@ -120,13 +120,17 @@ impl Link {
     /// Returns whether the process that has stated `local_address` as its own is certainly dead.
     ///
     /// Such a worker resets a connection that it gives up, so only its kernel sends a FIN. A proxy
-    /// sends one too when it restarts, but from another address or port. A reset may come from the
-    /// network.
+    /// sends one too when it restarts, and a transparent one does so from the worker's own address
+    /// and port. Only on loopback can it not: there one kernel has both ends, and gives each pair
+    /// of addresses to a single socket. A reset may come from a firewall.
     pub(crate) fn has_died(&self, local_address: Option<SocketAddr>) -> bool {
         // A listener for both versions of IP sees IPv4 addresses as IPv6 ones.
         let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-        self.has_fin.get() == Some(&true)
-            && local_address.is_some_and(|own| Some(canonical(own)) == self.socket.map(canonical))
+        let is_own_socket = |own: SocketAddr| {
+            own.ip().to_canonical().is_loopback()
+                && Some(canonical(own)) == self.socket.map(canonical)
+        };
+        self.has_fin.get() == Some(&true) && local_address.is_some_and(is_own_socket)
     }
 
     /// Records that the client closed the connection.
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn only_a_fin_from_the_stated_socket_is_a_death() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let own = address("10.0.0.7:4000");
+        let own = address("127.0.0.1:4000");
         let has_died = |socket: &str, error: Option<io::ErrorKind>| {
             let link = Link::new(own, address(socket), 0);
             assert!(!link.has_died(Some(own)));
@@ -170,11 +174,23 @@ mod tests {
             assert!(!link.has_died(None));
             link.has_died(Some(own))
         };
-        assert!(has_died("10.0.0.7:4000", None));
-        assert!(has_died("[::ffff:10.0.0.7]:4000", Some(io::ErrorKind::UnexpectedEof)));
-        assert!(!has_died("10.0.0.7:4001", None), "a proxy, which names the worker in its header");
-        assert!(!has_died("10.0.0.7:4000", Some(io::ErrorKind::ConnectionReset)));
-        assert!(!has_died("10.0.0.7:4000", Some(io::ErrorKind::TimedOut)));
+        assert!(has_died("127.0.0.1:4000", None));
+        assert!(has_died("[::ffff:127.0.0.1]:4000", Some(io::ErrorKind::UnexpectedEof)));
+        assert!(!has_died("127.0.0.1:4001", None), "a proxy, which names the worker in its header");
+        assert!(!has_died("127.0.0.1:4000", Some(io::ErrorKind::ConnectionReset)));
+        assert!(!has_died("127.0.0.1:4000", Some(io::ErrorKind::TimedOut)));
+    }
+
+    #[test]
+    fn a_fin_from_another_host_may_be_that_of_a_transparent_proxy() {
+        for (text, is_death) in
+            [("10.0.0.7:4000", false), ("[fd00::7]:4000", false), ("[::1]:4000", true)]
+        {
+            let own = text.parse::<SocketAddr>().unwrap();
+            let link = Link::new(own, own, 0);
+            link.mark_closed_by_peer();
+            assert_eq!(link.has_died(Some(own)), is_death, "{text}");
+        }
     }
 
     #[test]
