@@ -91,7 +91,7 @@ impl Failure {
         ErrorDetail { code: self.code.to_owned(), status, reason, message: self.message, retryable }
     }
 
-    fn is_retryable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         matches!(self.status.as_u16(), 408 | 429 | 503 | 504)
     }
 

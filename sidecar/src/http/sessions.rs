@@ -85,15 +85,14 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
         });
     }
     let results = join_all(openings).await;
-    // The refusal of one queue must not take its running jobs in the others from a living worker.
     let has_jobs = results.iter().flatten().any(|group| group.events.has_jobs());
+    let failures: Vec<&Failure> = results.iter().filter_map(|one| one.as_ref().err()).collect();
+    if let Some(failure) = failure_of_stream(&failures, has_jobs) {
+        return Err(failure.clone());
+    }
     let mut opened = Vec::with_capacity(results.len());
-    for result in results {
-        let group = match result {
-            Ok(group) => group,
-            Err(_) if has_jobs => continue,
-            Err(failure) => return Err(failure),
-        };
+    for mut group in results.into_iter().flatten() {
+        group.events.replace_earlier();
         // The end of one group's events, as when a permission is withdrawn, ends the whole stream.
         let parts = stream::unfold(group, next_part).map(Some).chain(stream::once(ready(None)));
         opened.push(parts.boxed());
@@ -101,6 +100,16 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     let parts = stream::select_all(opened).scan((), |_, part| ready(part));
     let first = stream::once(ready(encode("ready", &json!({ "forMs": for_ms }))));
     Ok(sse::response(first.chain(parts)))
+}
+
+/// Returns the failure of one queue that refuses the whole stream, if any.
+///
+/// After `ready`, a worker opens no stream for 20 s, in which it would lose its jobs in a queue that
+/// was left out. So it must hear of a passing failure, and try again. A lasting refusal of one
+/// queue, though, must not take its running jobs in the others from a living worker.
+fn failure_of_stream<'a>(failures: &[&'a Failure], has_jobs: bool) -> Option<&'a Failure> {
+    let passing = failures.iter().copied().find(|failure| failure.is_retryable());
+    if has_jobs { passing } else { passing.or(failures.first().copied()) }
 }
 
 fn duration(field: &str, ms: u64) -> Result<Duration, Failure> {
@@ -153,5 +162,29 @@ impl GroupEvents {
             fields.insert("receiptHandle".to_owned(), handle_text(&token, Some(holder)).into());
         }
         encode("stop", &data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::StatusCode;
+
+    use super::*;
+    use crate::messaging::Problem;
+
+    #[test]
+    fn a_stream_is_not_ready_without_a_queue_that_has_failed_for_a_passing_reason() {
+        let lasting = Failure::new(StatusCode::FORBIDDEN, "FORBIDDEN", "no permission");
+        let passing = Failure::from(Problem::TooManyClients);
+        let code = |failures: &[&Failure], has_jobs: bool| {
+            failure_of_stream(failures, has_jobs).map(Failure::code)
+        };
+        for has_jobs in [false, true] {
+            assert_eq!(code(&[], has_jobs), None);
+            assert_eq!(code(&[&passing], has_jobs), Some(passing.code()));
+            assert_eq!(code(&[&lasting, &passing], has_jobs), Some(passing.code()));
+        }
+        assert_eq!(code(&[&lasting], false), Some("FORBIDDEN"));
+        assert_eq!(code(&[&lasting], true), None, "the other queues' jobs need the stream");
     }
 }

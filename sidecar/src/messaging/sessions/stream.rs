@@ -94,13 +94,6 @@ impl Messaging {
         let registered =
             self.sessions.open_stream(&caller.client_id, session.profile(), &caller.link);
         registered.map_err(|_full| Problem::TooManyClients)?;
-        let mut number = None;
-        if terms.after_ping.is_some() {
-            session.news.send_modify(|news| {
-                news.pinged_streams += 1;
-                number = Some(news.pinged_streams);
-            });
-        }
         let now = Instant::now();
         let (news, closes) = (session.news.subscribe(), session.news.borrow().closes);
         Ok(SessionStream {
@@ -111,8 +104,8 @@ impl Messaging {
             closes,
             link: Arc::clone(&caller.link),
             terms,
-            number,
-            ping_at: number.and(Some(now + limits::SESSION_PING_AFTER)),
+            number: None,
+            ping_at: terms.after_ping.and(Some(now + limits::SESSION_PING_AFTER)),
             end: now + terms.length,
             sent_stops: HashSet::new(),
             sent_ending: None,
@@ -122,6 +115,21 @@ impl Messaging {
 }
 
 impl SessionStream {
+    /// Ends the session's earlier streams with pings, if this one has asked for pings too.
+    ///
+    /// That must wait until the worker is sure to get this stream. Another of its queues may fail.
+    pub(crate) fn replace_earlier(&mut self) {
+        if self.terms.after_ping.is_none() {
+            return;
+        }
+        let mut number = 0;
+        self.session.news.send_modify(|news| {
+            news.pinged_streams += 1;
+            number = news.pinged_streams;
+        });
+        self.number = Some(number);
+    }
+
     /// Returns the next events, none if it is time for a keep-alive, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<Vec<SessionEvent>> {
         let until = self.end.min(Instant::now() + limits::SESSION_KEEPALIVE);
