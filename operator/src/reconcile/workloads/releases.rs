@@ -12,6 +12,14 @@ use crate::api::PoolStatus;
 pub(super) struct Releases {
     /// The hash of the last pod template that needs no trial.
     pub(super) tried: String,
+    trial: Option<Trial>,
+}
+
+/// A pod template that the Deployment has been asked to run, so far without a worker.
+#[derive(Debug)]
+struct Trial {
+    template: String,
+    since_ms: i64,
 }
 
 impl Releases {
@@ -21,16 +29,16 @@ impl Releases {
     /// operator would start a pod in every pool at zero.
     pub(super) fn resume(status: Option<&PoolStatus>, workload: &ObservedWorkload) -> Self {
         if let Some(status) = status {
-            return Self { tried: status.tried_template.clone() };
+            return Self { tried: status.tried_template.clone(), trial: None };
         }
         let has_started = workload.staying_pods().any(|pod| pod.stage == Stage::Ready);
         if has_started || workload.scale.replicas == 0 {
-            return Self { tried: workload.template.hash.clone() };
+            return Self { tried: workload.template.hash.clone(), trial: None };
         }
         Self::default()
     }
 
-    /// Returns whether the Deployment must keep a pod, because none has worked with its template.
+    /// Returns whether the Deployment must keep a pod, because its template is being tried.
     pub(super) fn is_on_trial(&self, workload: &ObservedWorkload) -> bool {
         self.tried != workload.template.hash
     }
@@ -47,8 +55,28 @@ impl Releases {
         let passes = |pod: &Worker| {
             residents.load(pod).is_connected || (pod.stage == Stage::Ready && has_lasted(pod))
         };
-        if !workload.scale.is_rolling && workload.staying_pods().any(passes) {
+        let has_passed = !workload.scale.is_rolling && workload.staying_pods().any(passes);
+        // A new pod that never fits or never works would keep an old one for ever, with its GPU, in
+        // a pool that is meant to scale to zero.
+        let has_failed = self.time_trial(workload, now_ms) >= deadline_ms;
+        if has_passed || has_failed {
             self.tried.clone_from(&workload.template.hash);
         }
+    }
+
+    /// Returns how long the present template has been on trial with at least one replica.
+    fn time_trial(&mut self, workload: &ObservedWorkload, now_ms: i64) -> i64 {
+        if !self.is_on_trial(workload) || workload.scale.replicas == 0 {
+            self.trial = None;
+            return 0;
+        }
+        let template = &workload.template.hash;
+        if let Some(trial) = &self.trial
+            && trial.template == *template
+        {
+            return now_ms - trial.since_ms;
+        }
+        self.trial = Some(Trial { template: template.clone(), since_ms: now_ms });
+        0
     }
 }

@@ -102,6 +102,29 @@ async fn a_stalled_rollout_shrinks_to_one_old_pod() {
 }
 
 #[tokio::test]
+async fn a_pool_whose_new_pod_never_fits_scales_to_zero_after_the_progress_deadline() {
+    let mut farm = Farm::scaled(1, 5).await;
+    farm.stall_rollout("0/1 nodes are available: 1 node(s) had untolerated taint.");
+    for _ in 0..3 {
+        farm.pass_idle_time().await;
+    }
+    assert_eq!(farm.replicas(), 1, "a node may be on its way");
+    farm.rig.clock.advance(600_000);
+    for _ in 0..2 {
+        farm.pass_idle_time().await;
+    }
+    assert_eq!(farm.replicas(), 0);
+
+    farm.rig.api.delete("pods", "w-0");
+    farm.rig.api.delete("pods", "new");
+    farm.workloads = Default::default();
+    farm.pass_idle_time().await;
+    assert_eq!(farm.replicas(), 0, "the next operator does not repeat the trial");
+    farm.release("app:3");
+    farm.until(|farm| farm.replicas() == 1).await;
+}
+
+#[tokio::test]
 async fn one_idle_old_pod_makes_room_for_a_new_one_that_lacks_resources() {
     let mut farm = Farm::scaled(3, 3).await;
     farm.set_workload(json!({ "concurrency": 4, "replicas": { "min": 3, "max": 3 } })).await;
