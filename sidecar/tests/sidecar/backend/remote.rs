@@ -439,7 +439,7 @@ async fn a_broker_that_answers_anything_keeps_its_connection() {
     assert_eq!((waited, took.as_secs()), (Err(TransportError::Timeout), 60));
     assert_eq!(broker.connections(), 1);
     let asked = broker.seen().iter().filter(|command| command.code == request::HEART_BEAT).count();
-    assert!((1..=31).contains(&asked), "{asked} in a minute");
+    assert!((1..=13).contains(&asked), "{asked} in a minute");
 }
 
 /// The kernel still accepts connections for a stalled process.

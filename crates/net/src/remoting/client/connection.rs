@@ -284,8 +284,8 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<ConnectionState>) 
         }
         let (reads, sent) =
             (shared.reads.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
-        let waits = !shared.waiting.lock().responses.is_empty();
-        match silence.tick(reads, sent, waits) {
+        let waiting = shared.waiting.lock().responses.len();
+        match silence.tick(reads, sent, waiting) {
             SilenceAction::Nothing => {}
             SilenceAction::Probe => {
                 let Some(outbox) = outbox.upgrade() else { return };
