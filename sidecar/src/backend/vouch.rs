@@ -110,6 +110,16 @@ impl MessageService {
     /// A broker that no route has named may have leases from before this sidecar started, so the
     /// full list is fetched.
     pub(super) async fn list_brokers(&self) -> (Vec<String>, bool) {
+        // An idle pod gets here every ten seconds, and a lookup costs each broker a request.
+        if let Some(cluster) = self.inner.routes.unchanged_cluster() {
+            let names = cluster.brokers.iter().map(|broker| broker.broker_name.clone());
+            return (names.collect(), true);
+        }
+        self.look_up_brokers().await
+    }
+
+    /// Like [`Self::list_brokers`], but leaves out the brokers whose source does not respond now.
+    async fn look_up_brokers(&self) -> (Vec<String>, bool) {
         match timeout(limits::VOUCH_LOOKUP, self.inner.routes.cluster()).await {
             Ok(Ok(cluster)) => {
                 let names = cluster.brokers.iter().map(|broker| broker.broker_name.clone());
@@ -121,7 +131,7 @@ impl MessageService {
 
     /// Returns the brokers that may track client liveness.
     pub(super) async fn watching_brokers(&self) -> Vec<String> {
-        let (mut brokers, _) = self.list_brokers().await;
+        let (mut brokers, _) = self.look_up_brokers().await;
         brokers.retain(|broker| self.max_entries(broker, Feature::HolderLiveness) > 0);
         brokers
     }

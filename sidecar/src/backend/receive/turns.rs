@@ -49,7 +49,7 @@ impl MessageService {
             return true;
         }
         // The group may have leases on brokers that lack this topic.
-        if self.own_brokers().len() < 2 {
+        if self.own_brokers().len() < 2 && self.inner.routes.unchanged_cluster().is_none() {
             let _unknown = timeout(VOUCH_LOOKUP, self.inner.routes.cluster()).await;
         }
         self.own_brokers().len() > 1

@@ -32,7 +32,9 @@ pub(crate) use self::{
     cache::{Cache, CacheAges},
     cluster::Cluster,
 };
-use self::{duplicate_names::DuplicateNames, locations::Locations, sources::Sources};
+use self::{
+    cluster::Connections, duplicate_names::DuplicateNames, locations::Locations, sources::Sources,
+};
 use crate::{
     backend::error::{BackendError, Subject, from_response},
     backend::metrics::{BackendMetrics, Outcome},
@@ -155,6 +157,22 @@ impl Routes {
             async move { routes.look_up_cluster().await }
         };
         self.inner.cluster.get("", ages, load).await
+    }
+
+    /// Returns the last broker list, if no lookup could find other brokers. Some may be down by now.
+    pub(crate) fn unchanged_cluster(&self) -> Option<Arc<Cluster>> {
+        if self.logs_can_move() {
+            return None;
+        }
+        self.inner.cluster.peek("").filter(|cluster| cluster.holds_for(&self.connections()))
+    }
+
+    fn connections(&self) -> Connections {
+        let with_number = |source: String| {
+            let number = self.inner.transport.connection(&source);
+            (source, number)
+        };
+        self.inner.all_sources().into_iter().map(with_number).collect()
     }
 
     /// Returns the sorted names of all brokers seen in any route.
@@ -289,6 +307,7 @@ impl Routes {
         let request = Command::request(request::GET_BROKER_CLUSTER_INFO);
         let mut found: Vec<ClusterInfo> = Vec::new();
         let mut silent = None;
+        let connections = self.connections();
         let Lookup { results, missing, .. } = self.call_all(&request, Subject::topic("")).await;
         for (_source, answer) in results {
             match answer {
@@ -307,7 +326,8 @@ impl Routes {
                     broker_addr_table: moving.collect(),
                     ..ClusterInfo::default()
                 });
-                let cluster = Cluster::merge(found, silent);
+                let mut cluster = Cluster::merge(found, silent);
+                cluster.connections = connections;
                 self.learn(&cluster.brokers);
                 Ok(cluster)
             }
