@@ -11,6 +11,7 @@ use waybill_protocol::remoting::DrainList;
 use waybill_store::KeyHash;
 
 use super::State;
+use crate::core::workers::host_of;
 use crate::error::BrokerError;
 
 /// How long after its pod has left the list the loss of a client may still be noticed.
@@ -67,7 +68,7 @@ impl Drains {
 }
 
 fn by_client<T: Copy>(names: &HashMap<String, T>, client: &str) -> Option<T> {
-    names.get(client).or_else(|| names.get(client.split_once('@')?.0)).copied()
+    names.get(client).or_else(|| names.get(host_of(client))).copied()
 }
 
 impl State {

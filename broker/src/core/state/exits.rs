@@ -12,6 +12,7 @@ use waybill_protocol::job::Attempt;
 use waybill_protocol::remoting::DrainList;
 
 use super::State;
+use crate::core::workers::host_of;
 
 /// The error of an attempt whose worker is presumed dead.
 pub(super) const WORKER_DIED: &str = "its worker died";
@@ -36,7 +37,7 @@ impl Exits {
             if attempt.error.as_deref() != Some(WORKER_DIED) {
                 continue;
             }
-            let host = attempt.worker.as_deref().and_then(|id| id.split('@').next());
+            let host = attempt.worker.as_deref().map(host_of);
             let ended_at = attempt.ended_at.unwrap_or(attempt.started_at);
             let times = attempt.started_at.max(ended_at - NOTICE_MS) - SKEW_MS..=ended_at + SKEW_MS;
             let exits = self.0.lock();

@@ -13,6 +13,7 @@ use waybill_store::KeyHash;
 
 use super::State;
 use super::queues::queues;
+use crate::core::workers::host_of;
 use crate::error::BrokerError;
 
 /// The silence after which the operator counts as away. It reports every 5 s.
@@ -88,8 +89,8 @@ impl State {
         let pools = self.pools.0.read();
         let pool = pools.get(&group)?;
         let with_pod = |client: &Arc<str>| {
-            let (key, host) = (hash(client), client.split('@').next().unwrap_or_default());
-            (key, pool.aliases.get(&key).copied().unwrap_or_else(|| hash(host)))
+            let key = hash(client);
+            (key, pool.aliases.get(&key).copied().unwrap_or_else(|| hash(host_of(client))))
         };
         let is_unattended = now_ms - pool.reported_ms >= UNATTENDED_MS;
         let pods = clients.iter().map(with_pod).collect();

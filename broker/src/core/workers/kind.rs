@@ -95,6 +95,11 @@ impl WorkerKind {
     }
 }
 
+/// Returns the host or pod of a worker, with which every kind begins its id.
+pub(in crate::core) fn host_of(id: &str) -> &str {
+    id.split('@').next().unwrap_or_default()
+}
+
 /// A request that suggests that a delivery's worker lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SignOfWork {

@@ -31,7 +31,7 @@ mod table;
 pub(in crate::core) use deadline::{Interruption, Outage, deadline};
 pub(in crate::core) use heartbeats::Expiry;
 pub(crate) use heartbeats::Profile;
-pub(in crate::core) use kind::{ADOPTION_MS, MANAGED_GRACE_MS, OVERDUE_MS, RESUME_MS};
+pub(in crate::core) use kind::{ADOPTION_MS, MANAGED_GRACE_MS, OVERDUE_MS, RESUME_MS, host_of};
 pub(crate) use kind::{SignOfWork, WorkerKind};
 pub(in crate::core) use reports::Arrival;
 pub(crate) use reports::ReportSource;
