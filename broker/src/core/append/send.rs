@@ -1,8 +1,9 @@
 //! Stores messages from producers.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use waybill_protocol::job;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::remoting::TopicConfig;
@@ -259,6 +260,32 @@ pub(in crate::core) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), 
     Err(BrokerError::InvalidParameter(format!(
         "request queueId[{queue}] is illegal, {topic_name} has {write_queue_nums} write queues"
     )))
+}
+
+/// Returns a message that the broker at `host` writes itself, for the first queue of a topic.
+pub(in crate::core) fn own_message(
+    topic: &str,
+    host: SocketAddr,
+    date_ms: i64,
+    body: Bytes,
+    properties: String,
+) -> StoredMessage {
+    StoredMessage {
+        topic: topic.to_owned(),
+        queue_id: 0,
+        flag: 0,
+        queue_offset: 0,
+        physical_offset: 0,
+        sys_flag: 0,
+        born_timestamp: date_ms,
+        born_host: host,
+        store_timestamp: date_ms,
+        store_host: host,
+        reconsume_times: 0,
+        prepared_transaction_offset: 0,
+        body,
+        properties,
+    }
 }
 
 /// Encodes a message for the store.

@@ -8,13 +8,13 @@ use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
 use waybill_protocol::internal::joins::PARENT;
 use waybill_protocol::job::{JobState, results};
-use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::message::properties;
 use waybill_protocol::names::validate_topic;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
 
 use super::Settler;
-use crate::core::append::send::{EncodedMessage, encode};
+use crate::core::append::send::{EncodedMessage, encode, own_message};
 use crate::core::ends::{OUTCOMES_PROPERTY, keeps_results};
 use crate::core::state::create::topic_config;
 use crate::core::state::job_message::add_if_it_fits;
@@ -145,24 +145,7 @@ impl Settler {
         let attempts: SmallVec<[_; 2]> = end.note.history.iter().map(|it| &it.facts).collect();
         let history = serde_json::to_string(attempts.as_slice()).unwrap_or_default();
         add_if_it_fits(&mut raw, results::HISTORY, &history);
-        let host = self.state.store_host();
-        let message = StoredMessage {
-            topic: topic.to_owned(),
-            queue_id: 0,
-            flag: 0,
-            queue_offset: 0,
-            physical_offset: 0,
-            sys_flag: 0,
-            born_timestamp: now,
-            born_host: host,
-            store_timestamp: now,
-            store_host: host,
-            reconsume_times: 0,
-            prepared_transaction_offset: 0,
-            body: end.body,
-            properties: raw,
-        };
-        encode(&message).ok()
+        encode(&own_message(topic, self.state.store_host(), now, end.body, raw)).ok()
     }
 }
 

@@ -8,7 +8,7 @@ use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::JsonBody as _;
 use waybill_store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
-use crate::core::append::send::encode;
+use crate::core::append::send::{encode, own_message};
 use crate::core::manage::Manager;
 use crate::core::state::create::topic_config;
 use crate::core::state::joins::{Join, JoinKey, JoinTable, kind_of};
@@ -125,22 +125,7 @@ impl Manager {
     ) -> Result<Option<Commit>, BrokerError> {
         let now = self.state.date();
         let host = self.state.store_host();
-        let message = encode(&StoredMessage {
-            topic: JOIN_TOPIC.to_owned(),
-            queue_id: 0,
-            flag: 0,
-            queue_offset: 0,
-            physical_offset: 0,
-            sys_flag: 0,
-            born_timestamp: now,
-            born_host: host,
-            store_timestamp: now,
-            store_host: host,
-            reconsume_times: 0,
-            prepared_transaction_offset: 0,
-            body: part.to_json(),
-            properties: String::new(),
-        })?;
+        let message = encode(&own_message(JOIN_TOPIC, host, now, part.to_json(), String::new()))?;
         let bytes = message.payload.len();
         let Some(growing) = table.joins.get_mut(key).filter(|growing| {
             bytes <= self.state.payload_bytes_max()
