@@ -234,8 +234,15 @@ impl JoinTable {
         })
     }
 
+    /// Has all joins read again. An ended one counts too, if a redrive can still change an end.
     pub(super) fn doubt_all(&mut self) {
-        self.unread = self.open_joins().map(|(key, _)| key.clone()).collect();
+        let changeable = self.joins.iter().filter(|(key, known)| {
+            known.has_begun()
+                && !known.row.is_too_large
+                && !known.have_all_succeeded()
+                && !self.cancels.contains_key(&key.0)
+        });
+        self.unread = changeable.map(|(key, _)| key.clone()).collect();
     }
 
     /// Returns the lease time from which a condition holds, if that is known yet.

@@ -441,6 +441,35 @@ async fn a_failed_child_that_is_redriven_and_then_purged_is_sent_again() {
 }
 
 #[tokio::test]
+async fn an_ended_join_gets_the_success_of_a_redriven_child_whose_hint_is_lost() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let read = JoinStep::Read { from: 0 };
+    let parent = send_family(&rig, "root", 1).await;
+    take_step(&rig, &parent, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+    let child = rig.pop(CHILDREN, CHILDREN, 1, MINUTE).await.pop().unwrap();
+    settle(&rig, &child, failure("no")).await;
+    let stage = take_step(&rig, &parent, 0, read.clone()).await;
+    assert!(matches!(stage, JoinStage::Over { .. }), "{stage:?}");
+    settle(&rig, &parent, failure("its child has failed")).await;
+    rig.clock.advance(1);
+    rig.redrive(CHILDREN).await;
+    let child = rig.pop(CHILDREN, CHILDREN, 1, MINUTE).await.pop().unwrap();
+    settle(&rig, &child, success("done")).await;
+    let ended_ms = rig.clock_now();
+    let rig = rig.reopen();
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    await_copy(&rig, ended_ms).await;
+    purge(&rig, &results::topic(CHILDREN)).await;
+    rig.redrive(PARENTS).await;
+    let parent = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    let stage = take_step(&rig, &parent, 0, read).await;
+    let JoinStage::Over { children, .. } = stage else { panic!("{stage:?}") };
+    assert_eq!(children[0].status.result.as_deref(), Some(&b"done"[..]));
+    tasks.abort();
+}
+
+#[tokio::test]
 async fn the_cancel_of_a_huge_join_takes_turns_with_other_cancels() {
     let rig = Rig::new();
     create_queues(&rig).await;
