@@ -4,10 +4,12 @@
 //! reads all its joins after its start, and after a gap in another's hints. Some ends, such as by
 //! a purge, give no hint, so it also looks at one child of each join every minute.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
@@ -172,25 +174,44 @@ async fn wake(core: &Core) {
     }
 }
 
+/// Rounds overlap, so that one that waits for a broker that hangs holds up no later cancel.
 async fn pass_cancels(broker: &Broker, core: &Core) {
     let signals = &core.state.joins().signals;
+    let mut rounds = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
     loop {
-        let (parents, pause_ms) = core.manage.cancelled_parents();
-        if parents.is_empty() {
-            await_work(&signals.cancels, pause_ms).await;
+        let (parents, pause_ms) = core.manage.cancelled_parents(&busy);
+        if !parents.is_empty() {
+            busy.extend(parents.iter().map(|parent| parent.number));
+            rounds.push(run_round(broker, core, parents));
             continue;
         }
-        // No child may be cancelled for a cancel that a crash would undo.
-        if core.manage.await_settlements().await.is_err() {
-            sleep(PAUSE_MIN).await;
-            continue;
+        tokio::select! {
+            biased;
+            Some(numbers) = rounds.next() => {
+                for number in numbers {
+                    busy.remove(&number);
+                }
+                signals.cancel_passed.notify_waiters();
+            }
+            () = await_work(&signals.cancels, pause_ms) => {}
         }
-        let cancels = futures::stream::iter(parents);
-        cancels
-            .for_each_concurrent(CANCELS_AT_ONCE, |parent| cancel_children(broker, core, parent))
-            .await;
-        signals.cancel_passed.notify_waiters();
     }
+}
+
+/// Gives each of some cancelled parents one turn. Returns their numbers.
+async fn run_round(broker: &Broker, core: &Core, parents: Vec<CancelledParent>) -> Vec<u64> {
+    let numbers = Vec::from_iter(parents.iter().map(|parent| parent.number));
+    // No child may be cancelled for a cancel that a crash would undo.
+    if core.manage.await_settlements().await.is_err() {
+        sleep(PAUSE_MIN).await;
+        return numbers;
+    }
+    let cancels = futures::stream::iter(parents);
+    cancels
+        .for_each_concurrent(CANCELS_AT_ONCE, |parent| cancel_children(broker, core, parent))
+        .await;
+    numbers
 }
 
 /// Takes one turn at the children of a cancelled parent.

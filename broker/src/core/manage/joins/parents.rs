@@ -1,6 +1,6 @@
 //! Wakes the parents whose children have ended, passes cancels on, and forgets ended parents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::joins::{PARENT, child_id};
@@ -17,7 +17,7 @@ use crate::core::state::joins::CancelPass;
 use crate::error::BrokerError;
 use crate::rows::join::ParentRow;
 
-/// The parents that are checked under one lock, or whose children are cancelled in one round.
+/// The parents that are checked under one lock.
 const PARENTS_AT_ONCE: usize = 256;
 /// The least pause before a check or a cancel is repeated.
 const RETRY_MS: i64 = 1_000;
@@ -31,7 +31,7 @@ const LOOKUPS_MAX: usize = 512;
 /// A cancelled parent whose children may still run.
 #[derive(Debug)]
 pub(crate) struct CancelledParent {
-    number: u64,
+    pub(crate) number: u64,
     pass: CancelPass,
 }
 
@@ -120,23 +120,23 @@ impl Manager {
         Ok(self.settle.complete(of, &mut settlement).await?)
     }
 
-    /// Returns the cancelled parents that are due, or else the milliseconds until the next is.
+    /// Returns the cancelled parents of the next round, and the milliseconds until more are due.
     ///
-    /// The newly cancelled come first, and then those that have waited longest for their turn.
-    pub(crate) fn cancelled_parents(&self) -> (Vec<CancelledParent>, Option<i64>) {
+    /// `busy` has the numbers of the parents whose rounds have not ended.
+    pub(crate) fn cancelled_parents(
+        &self,
+        busy: &BTreeSet<u64>,
+    ) -> (Vec<CancelledParent>, Option<i64>) {
         let now_ms = self.state.now();
         let table = self.state.joins.lock();
-        let turns = table.cancels.iter().map(|(number, next_ms)| (*next_ms, *number));
-        let mut due = Vec::from_iter(turns.filter(|(next_ms, _)| *next_ms <= now_ms));
-        due.sort_unstable();
         let mut parents = Vec::new();
-        for (_, number) in due.into_iter().take(PARENTS_AT_ONCE) {
+        for number in table.next_cancels(now_ms, busy) {
             let fresh = CancelPass { began_ms: now_ms, ..CancelPass::default() };
             let pass = table.cancel_passes.get(&number).cloned().unwrap_or(fresh);
             parents.push(CancelledParent { number, pass });
         }
-        let pause_ms = table.cancels.values().min().map(|next_ms| (next_ms - now_ms).max(0));
-        (parents, pause_ms)
+        let next_ms = table.cancels.values().filter(|next_ms| **next_ms > now_ms).min();
+        (parents, next_ms.map(|next_ms| next_ms - now_ms))
     }
 
     /// Returns the next children of such a parent, up to `max` and of one join.

@@ -11,6 +11,9 @@ use crate::rows::join::{self, JoinRow, ParentRow, PartRow, Wait};
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
 use crate::rows::note::JobKey;
 
+/// The most cancelled parents of one round. As many may repeat their cancels at one time.
+const ROUND_PARENTS: usize = 256;
+
 /// The number of a parent, and the name of one of its joins.
 pub(crate) type JoinKey = (u64, String);
 
@@ -245,11 +248,51 @@ impl JoinTable {
         self.unread = changeable.map(|(key, _)| key.clone()).collect();
     }
 
+    /// Returns the cancelled parents of a round that may begin beside the `busy` ones.
+    ///
+    /// The newly cancelled come first. They have room of their own, because the repeats for a
+    /// broker that hangs can take all of theirs.
+    pub(in crate::core) fn next_cancels(&self, now_ms: i64, busy: &BTreeSet<u64>) -> Vec<u64> {
+        let turns = self.cancels.iter().map(|(number, next_ms)| (*next_ms, *number));
+        let mut due = Vec::from_iter(
+            turns.filter(|(next_ms, number)| *next_ms <= now_ms && !busy.contains(number)),
+        );
+        due.sort_unstable();
+        let mut round = Vec::new();
+        for (next_ms, number) in due.into_iter().take(ROUND_PARENTS) {
+            let room = if next_ms == 0 { 2 * ROUND_PARENTS } else { ROUND_PARENTS };
+            if busy.len() + round.len() >= room {
+                break;
+            }
+            round.push(number);
+        }
+        round
+    }
+
     /// Returns the lease time from which a condition holds, if that is known yet.
     pub(in crate::core) fn wake_ms(&self, number: u64, condition: &Condition) -> Option<i64> {
         let Condition::Children(names) = condition;
         let of =
             |name: &String| self.joins.get(&(number, name.clone())).map_or(Some(0), Join::wake_ms);
         names.iter().filter_map(of).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cancel_begins_while_repeats_wait_for_a_broker_that_hangs() {
+        let mut table = JoinTable::default();
+        table.cancels.extend((0..1_000).map(|number| (number, 5)));
+        let mut busy = BTreeSet::from_iter(table.next_cancels(9, &BTreeSet::new()));
+        assert_eq!(busy.len(), ROUND_PARENTS);
+        assert!(table.next_cancels(9, &busy).is_empty());
+        table.cancels.insert(2_000, 0);
+        assert_eq!(table.next_cancels(9, &busy), [2_000]);
+        busy.insert(2_000);
+        table.cancels.insert(2_001, 0);
+        assert_eq!(table.next_cancels(9, &busy), [2_001]);
     }
 }
