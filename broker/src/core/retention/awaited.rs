@@ -2,6 +2,8 @@
 //!
 //! No group reads them, so nothing else would keep them through another topic's flood. They share a
 //! small part of the log evenly, so a flood of results displaces only its own.
+//!
+//! While another broker is away, the results that its parents may need get a larger part, at any age.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,12 +17,16 @@ use waybill_store::{DiskUsage, Entry, Pins, QueueKey, Store, StoreError};
 use super::Retainer;
 use super::plan::{Policy, budget};
 use crate::core::state::queues::queues;
+use crate::rows::join::JOIN_TOPIC;
 use crate::rows::meta::Uptime;
 
 /// Together they may have this part of the log.
 const LOG_DIVISOR: u64 = 16;
 /// Their largest size, which bounds the entries that one pass reads.
 const BYTES_MAX: u64 = 64 << 20;
+/// The same two bounds for the results that wait for another broker.
+const UNCOPIED_LOG_DIVISOR: u64 = 4;
+const UNCOPIED_BYTES_MAX: u64 = 256 << 20;
 /// Entries that are read at a time.
 const PAGE: u64 = 256;
 
@@ -36,6 +42,13 @@ impl AwaitedMessages {
         }
         pins
     }
+}
+
+/// Which of the awaited messages are meant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kinds {
+    All,
+    Results,
 }
 
 /// Reads a queue from its end.
@@ -68,36 +81,61 @@ impl Retainer {
     ) -> Result<AwaitedMessages, StoreError> {
         let store = &self.state.store;
         let log_bytes = store.segments().iter().map(|it| it.end.saturating_sub(it.base)).sum();
-        let mut left = (budget(policy, log_bytes, disk).0 / LOG_DIVISOR).min(BYTES_MAX);
+        let space = budget(policy, log_bytes, disk).0;
         let mut awaited = AwaitedMessages::default();
+        let share = (space / LOG_DIVISOR).min(BYTES_MAX);
+        let is_young = |stored_ms: i64| uptime.age_ms(stored_ms) <= policy.age_ms;
+        self.keep_newest(&mut awaited, self.tails(Kinds::All), share, is_young).await?;
+        if let Some(since_ms) = self.state.joins().uncopied_since_ms()
+            && self.state.catalog.topic(JOIN_TOPIC).is_some()
+        {
+            let share = (space / UNCOPIED_LOG_DIVISOR).min(UNCOPIED_BYTES_MAX);
+            let is_uncopied = |stored_ms: i64| stored_ms >= since_ms;
+            self.keep_newest(&mut awaited, self.tails(Kinds::Results), share, is_uncopied).await?;
+        }
+        Ok(awaited)
+    }
+
+    /// Divides `left` bytes evenly among the newest messages whose store time `is_wanted`.
+    async fn keep_newest(
+        &self,
+        awaited: &mut AwaitedMessages,
+        tails: Vec<Tail>,
+        mut left: u64,
+        is_wanted: impl Fn(i64) -> bool,
+    ) -> Result<(), StoreError> {
+        let store = &self.state.store;
         // Each queue's next message, by the bytes that the queue would have with it.
         let mut offers = BTreeMap::new();
-        for mut tail in self.tails() {
+        for mut tail in tails {
             if let Some(entry) = tail.pop(store)? {
                 offers.insert((u64::from(entry.len), tail.key), (entry, tail));
             }
         }
         while let Some(((bytes, key), (entry, mut tail))) = offers.pop_first() {
-            if u64::from(entry.len) > left || uptime.age_ms(entry.store_time_ms) > policy.age_ms {
+            if u64::from(entry.len) > left || !is_wanted(entry.store_time_ms) {
                 continue;
             }
             left -= u64::from(entry.len);
-            awaited.0.insert(key, entry.offset);
+            let first = awaited.0.entry(key).or_insert(entry.offset);
+            *first = entry.offset.min(*first);
             if let Some(next) = tail.pop(store)? {
                 offers.insert((bytes + u64::from(next.len), key), (next, tail));
             }
             consume_budget().await;
         }
-        Ok(awaited)
+        Ok(())
     }
 
-    fn tails(&self) -> Vec<Tail> {
+    fn tails(&self, kinds: Kinds) -> Vec<Tail> {
         let mut tails = Vec::new();
         for topic in self.state.catalog.topics() {
             let awaited = if is_queue_topic(&topic.config.attributes) {
                 self.state.catalog.topic(&results::topic(&topic.config.topic_name))
+            } else if kinds == Kinds::All && is_transient(&topic.config.topic_name) {
+                Some(topic)
             } else {
-                is_transient(&topic.config.topic_name).then_some(topic)
+                None
             };
             let Some(topic) = awaited else { continue };
             for queue in 0..queues(&topic) {

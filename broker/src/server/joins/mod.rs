@@ -26,6 +26,8 @@ use crate::error::BrokerError;
 
 /// The longest that a request waits for work that goes on without it. Sidecars wait for longer.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The field of a response to hints that says that the broker may still lack earlier ends.
+const IN_DOUBT: &str = "inDoubt";
 
 pub(super) async fn join(broker: &Broker, command: &Command) -> HandlerResult {
     let JoinRequest { queue_id, offset, pop_time, action } = command.json()?;
@@ -116,12 +118,19 @@ fn respond(answer: &HandleAnswer) -> Command {
 
 pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
     let core = broker.core();
+    let mut answer = ok();
     match command.json()? {
-        PeerMessage::Hints(from, hints) => core.state.joins().hear(from, &hints),
+        PeerMessage::Hints(from, hints) => {
+            let joins = core.state.joins();
+            joins.hear(from, &hints);
+            if joins.is_in_doubt() {
+                answer.ext.set(IN_DOUBT, "true");
+            }
+        }
         PeerMessage::Cancel(children) => core.manage.cancel_children(&children).await?,
         PeerMessage::Transfer(shipment) => core.manage.store_join(*shipment).await?,
     }
-    Ok(ok())
+    Ok(answer)
 }
 
 /// Runs a cancel. If that hits a parent, it returns once the children have been cancelled too.

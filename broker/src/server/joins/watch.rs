@@ -17,9 +17,11 @@ use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 
+use super::IN_DOUBT;
 use super::survey::{self, Absence, CHILDREN_AT_ONCE};
 use crate::core::Core;
 use crate::core::manage::joins::{CancelledParent, PeerMessage};
+use crate::core::state::joins::{COPY_MS, Hints, PeerAnswers};
 use crate::error::BrokerError;
 use crate::server::peers;
 use crate::{Broker, limits};
@@ -85,14 +87,39 @@ async fn await_work(signal: &Notify, pause_ms: Option<i64>) {
     }
 }
 
-/// Returns whether all other brokers have taken a message. `also` is a further code that counts.
-async fn tell_all(broker: &Broker, message: &PeerMessage, also: i32) -> bool {
+/// Returns whether all other brokers have taken a message.
+async fn tell_all(broker: &Broker, message: &PeerMessage) -> bool {
     if !peers::has_any(broker) {
         return true;
     }
-    let read =
-        |answer: &Command| [response::SUCCESS, also].into_iter().find(|code| *code == answer.code);
+    let read = |answer: &Command| if answer.code == response::SUCCESS { Some(()) } else { None };
     peers::ask_with(broker, &message.request(), limits::CLUSTER_CALL_TIMEOUT, read).await.1
+}
+
+/// Sends hints to all other brokers, once the ends that they name are durable.
+async fn share_hints(broker: &Broker, core: &Core, hints: Hints) -> PeerAnswers {
+    if !peers::has_any(broker) {
+        return PeerAnswers::Current;
+    }
+    if core.state.store().barrier().await.is_err() {
+        return PeerAnswers::Missing;
+    }
+    let request = PeerMessage::Hints(broker.name().to_owned(), hints).request();
+    let read = |answer: &Command| match answer.code {
+        response::SUCCESS => Some(answer.ext.get(IN_DOUBT).is_some()),
+        // An older broker has no joins.
+        response::REQUEST_CODE_NOT_SUPPORTED => Some(false),
+        _ => None,
+    };
+    let (doubts, are_all) =
+        peers::ask_with(broker, &request, limits::CLUSTER_CALL_TIMEOUT, read).await;
+    if !are_all {
+        PeerAnswers::Missing
+    } else if doubts.contains(&true) {
+        PeerAnswers::InDoubt
+    } else {
+        PeerAnswers::Current
+    }
 }
 
 async fn send_hints(broker: &Broker, core: &Core) {
@@ -102,19 +129,35 @@ async fn send_hints(broker: &Broker, core: &Core) {
     let has_queues = topics.iter().any(|topic| is_queue_topic(&topic.config.attributes));
     drop(topics);
     let mut pause = if has_queues { Some(Duration::ZERO) } else { None };
+    let mut retry_pause = Duration::ZERO;
+    let mut has_children = false;
     loop {
         match pause {
             Some(pause) => drop(timeout(pause, joins.signals.outbox.notified()).await),
             None => joins.signals.outbox.notified().await,
         }
-        let message = PeerMessage::Hints(broker.name().to_owned(), joins.next_hints());
-        // An older broker has no joins. A broker that misses a request sees the gap in the next.
-        let is_told = core.state.store().barrier().await.is_ok()
-            && tell_all(broker, &message, response::REQUEST_CODE_NOT_SUPPORTED).await;
-        pause = if is_told {
-            None
+        let date_ms = core.state.date();
+        let hints = joins.next_hints();
+        let has_ends = !hints.ends.is_empty();
+        has_children |= has_ends;
+        let answers = share_hints(broker, core, hints).await;
+        joins.record_answers(answers, date_ms);
+        if answers == PeerAnswers::Missing {
+            // The topic tells retention, also after a start, that some results here are children's.
+            if has_children && let Err(error) = core.manage.join_topic().await {
+                tracing::debug!(%error, "cannot create the topic of joins, retrying");
+            }
+            // A broker that misses a request sees the gap in the next.
+            retry_pause = (retry_pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            pause = Some(retry_pause);
+            continue;
+        }
+        retry_pause = Duration::ZERO;
+        // A broker may stop after it has taken a hint, and only a further request shows that.
+        pause = if has_ends || answers == PeerAnswers::InDoubt {
+            Some(Duration::from_millis(COPY_MS.unsigned_abs()))
         } else {
-            Some((pause.unwrap_or_default() * 2).clamp(PAUSE_MIN, PAUSE_MAX))
+            None
         };
     }
 }
@@ -222,10 +265,8 @@ async fn cancel_children(broker: &Broker, core: &Core, mut parent: CancelledPare
             return;
         };
         let message = PeerMessage::Cancel(children.clone());
-        let (here, elsewhere) = tokio::join!(
-            core.manage.cancel_children(&children),
-            tell_all(broker, &message, response::SUCCESS)
-        );
+        let (here, elsewhere) =
+            tokio::join!(core.manage.cancel_children(&children), tell_all(broker, &message));
         if here.is_err() || !elsewhere {
             parent.note_failure();
         }

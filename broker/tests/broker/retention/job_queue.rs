@@ -2,6 +2,7 @@
 
 use waybill_protocol::deduplication::REPEATS;
 use waybill_protocol::internal::job_queue::{Definition, FIELDS, QueueRequest, Settings};
+use waybill_protocol::internal::joins::PARENT;
 use waybill_protocol::internal::schedules::{self, Declared, Expected, ScheduleRequest};
 use waybill_protocol::job::{JobName, JobOutcome, JobState, JobStatus, Report, status_request};
 
@@ -184,6 +185,42 @@ async fn a_flood_displaces_no_result_and_no_reply_of_others() {
     fill(&rig, noisy, 100, 50).await;
     assert!(dropped(&rig).await > 0);
     assert!(status(&rig, "done").await.is_none(), "it still ages");
+}
+
+#[tokio::test]
+async fn the_result_of_a_child_outlasts_its_retention_while_another_broker_is_down() {
+    let rig = Rig::with(|config| {
+        small(config);
+        config.log_bytes_max = 4 * SEGMENT;
+    });
+    create(&rig, &Settings::default()).await;
+    rig.topic("noisy", 1).await;
+    rig.ok(send("root/a/0", &[(PARENT, "t/root")])).await;
+    end(&rig, JobOutcome::Succeed).await;
+
+    // The other broker closes every connection.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cluster_brokers = listener.local_addr().unwrap().to_string();
+    let other = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let alone = rig.broker.config().clone();
+    rig.broker.reconfigure(&BrokerConfig { cluster_brokers, ..alone.clone() }).unwrap();
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    let noticed = async {
+        while rig.broker.core().state.catalog().topic("rmq_sys_WAYBILL_JOINS").is_none() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::time::timeout(crate::support::LIMIT, noticed).await.unwrap();
+    // Without its tasks, the broker keeps what it has noticed, and only this test truncates its log.
+    tasks.abort();
+    tasks.await.unwrap_err();
+    other.abort();
+    rig.broker.reconfigure(&alone).unwrap();
+
+    rig.clock.advance(73 * HOUR);
+    fill(&rig, "noisy", 0, 50).await;
+    assert!(dropped(&rig).await > 0);
+    assert!(status(&rig, "root/a/0").await.expect("its result").ended_at.is_some());
 }
 
 #[tokio::test]

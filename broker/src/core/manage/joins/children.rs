@@ -58,9 +58,12 @@ impl Manager {
         children
     }
 
-    /// Takes the joins that may have missed a hint.
+    /// Takes the joins that may have missed a hint. They count as being read until the next call.
     pub(crate) fn unread_joins(&self) -> Vec<JoinKey> {
-        std::mem::take(&mut self.state.joins.lock().unread).into_iter().collect()
+        let mut table = self.state.joins.lock();
+        let keys = Vec::from_iter(std::mem::take(&mut table.unread));
+        table.is_reading = !keys.is_empty();
+        keys
     }
 
     /// Has a join read again soon.

@@ -2,10 +2,12 @@
 //!
 //! - `join`: one join; pure
 //! - `table`: all parents of this broker, and the work that is due for them
+//! - `copies`: which results of children the other brokers may still need; pure
 //! - `lifetime`: loads the table, and follows a parent's end
 //!
 //! Nothing is counted down. A hint only says which child to look at, and may be lost.
 
+mod copies;
 mod join;
 mod lifetime;
 mod table;
@@ -17,6 +19,8 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use self::copies::Copies;
+pub(crate) use self::copies::{COPY_MS, PeerAnswers};
 pub(crate) use self::join::kind_of;
 pub(in crate::core) use self::join::{Join, prefix_of};
 pub(crate) use self::table::JoinKey;
@@ -56,6 +60,7 @@ pub(crate) struct Joins {
     outbox: Mutex<Outbox>,
     /// The epoch and number of the last hints from each other broker.
     heard: Mutex<BTreeMap<String, (i64, u64)>>,
+    copies: Mutex<Copies>,
     /// The number of parents that were cancelled.
     cancelled: AtomicU64,
     pub(crate) signals: JoinSignals,
@@ -134,6 +139,22 @@ impl Joins {
             self.lock().doubt_all();
             self.signals.unread.notify_one();
         }
+    }
+
+    /// Returns whether some join here may lack an end that no hint will bring.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let table = self.lock();
+        table.is_reading || !table.unread.is_empty()
+    }
+
+    /// Records the answers to the hints that were taken from the outbox at a date.
+    pub(crate) fn record_answers(&self, answers: PeerAnswers, date_ms: i64) {
+        self.copies.lock().record(answers, date_ms);
+    }
+
+    /// Returns the date from which results must wait for a broker that is or was away.
+    pub(in crate::core) fn uncopied_since_ms(&self) -> Option<i64> {
+        self.copies.lock().uncopied_since_ms()
     }
 
     /// Returns a number that rises with the cancel of each parent.

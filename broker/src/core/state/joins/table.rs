@@ -68,6 +68,8 @@ pub(in crate::core) struct JoinTable {
     pub(in crate::core) hinted: BTreeMap<JoinKey, BTreeSet<u32>>,
     /// The joins that may have missed a hint.
     pub(in crate::core) unread: BTreeSet<JoinKey>,
+    /// Whether joins that were taken from `unread` are being read.
+    pub(in crate::core) is_reading: bool,
     /// The parents whose condition may hold, each from a lease time.
     pub(in crate::core) checks: BTreeSet<(i64, u64)>,
     /// The cancelled parents, each with the lease time of the next try to cancel its children.
