@@ -133,13 +133,11 @@ impl Ledger {
     /// Leases the jobs near the end of a snooze that `waits` accepts, by offset and pop time.
     ///
     /// At the end of each snooze, a worker would get such a job first, and snooze it again.
-    /// It also leases the snoozed jobs at the offsets `parents`, whose wait has no known end.
     pub(in crate::core) fn reserve_for_transfer(
         &mut self,
         args: TransferArgs<'_>,
         reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
-        parents: &[u64],
         waits: impl Fn(u64, i64) -> bool,
     ) {
         let args = TransferArgs { now_ms: self.tick(args.now_ms), ..args };
@@ -151,8 +149,7 @@ impl Ledger {
                 && !lease.is_live(args.now_ms + EARLY_MS)
                 && waits(*offset, lease.pop_time_ms)
         });
-        let parents = parents.iter().filter_map(|offset| Some((*offset, queue.get(*offset)?)));
-        let rows = rows.take(args.scan_max).chain(parents);
+        let rows = rows.take(args.scan_max);
         let rows: BTreeMap<_, _> = rows.map(|(offset, lease)| (offset, *lease)).collect();
         let (blocked, leased) = (HashMap::new(), Vec::new());
         let mut scan = TransferScan { args, reader, changes, blocked, examined: 0, leased };

@@ -101,8 +101,8 @@ impl Manager {
                 else {
                     continue;
                 };
-                if lease.may_still_succeed() {
-                    // The condition has come before its snooze.
+                if lease.may_still_succeed() || ledger.is_leaving(*queue, *offset) {
+                    // The condition has come before its snooze, or during a transfer that may fail.
                     table.checks.insert((now_ms + RETRY_MS, number));
                 } else if wake_ms > now_ms {
                     table.checks.insert((wake_ms, number));

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::joins::JoinPart;
 use waybill_protocol::message::peek_properties;
-use waybill_store::{Admit, Batch, Keyspace};
+use waybill_store::{Admit, Batch, Commit, Keyspace};
 
 use crate::core::ends::Job;
+use crate::core::ledger::{DeliveryRef, Ledger};
 use crate::core::manage::Manager;
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
-use crate::rows::join::{JoinRow, ParentRow};
+use crate::rows::join::{JoinRow, ParentRow, Wait};
 
 /// Stands for the place of a job on another broker.
 const ELSEWHERE: Job = (u32::MAX, 0);
@@ -26,6 +27,9 @@ pub(crate) struct JoinShipment {
     parent: String,
     name: String,
     row: JoinRow,
+    /// The condition of the parent's snooze, if that goes on at the other broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    wait: Option<Wait>,
     pub(super) part: Option<JoinPart>,
 }
 
@@ -56,6 +60,8 @@ impl Manager {
         let Some(number) = placed.or_else(|| table.displaced(of.group, &id, &ledger)) else {
             return Vec::new();
         };
+        let now_ms = self.state.now();
+        let wait = table.parents.get(&number).and_then(|parent| parent.wait(&ledger, now_ms));
         let mut shipments = Vec::new();
         for ((_, name), known) in table.joins_of(number).filter(|(_, known)| known.has_begun()) {
             // A job that only changes brokers has not been redriven.
@@ -68,6 +74,7 @@ impl Manager {
                 parent: id.clone(),
                 name: name.clone(),
                 row: JoinRow { failed_at, stored, ..known.row.clone() },
+                wait: wait.cloned(),
                 part: None,
             };
             shipments.push((shipment, known.parts.iter().map(|part| part.offset).collect()));
@@ -75,9 +82,43 @@ impl Manager {
         shipments
     }
 
+    /// Submits the copies of resting jobs, each with its message. The parents among them go on waiting.
+    ///
+    /// Snooze and condition are one write, or a crash could leave a parent that nothing wakes.
+    pub(super) fn submit_with_conditions(
+        &self,
+        of: &GroupTopic,
+        ledger: &Ledger,
+        copies: &[(DeliveryRef, &[u8])],
+        mut batch: Batch,
+    ) -> Commit {
+        if !self.state.joins.is_used() {
+            return self.state.store.submit(batch);
+        }
+        let mut table = self.state.joins.lock();
+        for (copy, payload) in copies {
+            let id = self.state.job_id(peek_properties(payload).unwrap_or_default(), 0);
+            let Some(number) = table.displaced(of.group, &id, ledger) else { continue };
+            let row = table.parents.get(&number).map(|parent| &parent.row);
+            if !row.is_some_and(|row| row.job.is_none() && row.wait.is_some()) {
+                continue;
+            }
+            table.edit_parent(number, &mut batch, |arrived| {
+                arrived.row.job = Some((copy.queue, copy.offset));
+                if let Some(wait) = &mut arrived.row.wait {
+                    wait.pop = copy.pop_time_ms;
+                }
+            });
+            // The last child may have ended on the way.
+            table.checks.insert((0, number));
+            self.state.joins.signals.checks.notify_one();
+        }
+        self.state.store.submit(batch)
+    }
+
     /// Durably stores a join of a job that has yet to arrive.
     pub(crate) async fn store_join(&self, shipment: JoinShipment) -> Result<(), BrokerError> {
-        let JoinShipment { queue, parent, name, row, part } = shipment;
+        let JoinShipment { queue, parent, name, row, wait, part } = shipment;
         self.state.store.admit(Admit::Append)?;
         let of = self
             .state
@@ -94,6 +135,7 @@ impl Manager {
             });
             table.edit_parent(number, &mut batch, |arriving| {
                 arriving.row.job = None;
+                arriving.row.wait = wait;
                 arriving.since_ms = now_ms;
             });
             let key = (number, name);

@@ -17,8 +17,8 @@
 //! - A queue moves in offset order into one queue, which depends only on the list of targets.
 //! - Leased messages and open transactions stay until they end.
 //! - A job that has snoozed with a progress waits for others. It moves in its last minute.
-//! - A job that waits for its children moves at once. It runs once more there, and snoozes again.
 //! - In a job queue, a job with a longer delay moves at once, and keeps that delay and its attempts.
+//!   A parent that waits for its children also keeps its condition.
 
 mod incoming;
 mod joins;

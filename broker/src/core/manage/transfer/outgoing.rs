@@ -329,23 +329,10 @@ impl<'a> Transfer<'a> {
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             ledger.set_leaving(&leases);
             if leases.is_empty() && changes.is_empty() {
-                let parents = if knows_joins {
-                    manager.state.waiting_parents(group_topic, &ledger)
-                } else {
-                    Vec::new()
-                };
-                let parents = parents.iter().filter(|job| job.0 == queue).map(|job| job.1);
-                let parents = Vec::from_iter(parents.take(args.scan_max));
-                ledger.reserve_for_transfer(
-                    args,
-                    &mut source,
-                    &mut changes,
-                    &parents,
-                    |offset, pop_ms| {
-                        let note = group_topic.notes.get(&manager.state.store, (queue, offset));
-                        note.snoozed_at(pop_ms).is_some()
-                    },
-                );
+                ledger.reserve_for_transfer(args, &mut source, &mut changes, |offset, pop_ms| {
+                    let note = group_topic.notes.get(&manager.state.store, (queue, offset));
+                    note.snoozed_at(pop_ms).is_some()
+                });
             }
             record_changes(&mut batch, group.id, topic.id, &changes);
             // A job that ends during the commit loses its note.

@@ -1,6 +1,6 @@
 //! Both sides of the transfer of a job queue's jobs that have a long snooze or retry delay.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use waybill_store::{Batch, Commit, QueueKey};
@@ -63,11 +63,8 @@ impl Manager {
                 let now_ms = state.now();
                 let holder = state.holders.find(Some(TRANSFER_HOLDER));
                 let max = self.shipment_messages_max();
-                // A parent must run at the target, where it begins to wait for its children anew.
-                let parents = BTreeSet::from_iter(state.waiting_parents(of, &ledger));
                 let (_, end) = source.bounds(queue);
-                let mut resting = ledger.resting_rows(now_ms, (queue, end), holder, max);
-                resting.retain(|(offset, _)| !parents.contains(&(queue, *offset)));
+                let resting = ledger.resting_rows(now_ms, (queue, end), holder, max);
                 for (offset, lease) in resting {
                     if source.examine(queue, offset) == Verdict::Stop {
                         break;
@@ -143,6 +140,7 @@ impl Manager {
         check_queue(&*state.topic(name)?, key.queue)?;
         let mut batch = Batch::new();
         changes.clear();
+        let mut placed = Vec::with_capacity(copies.len());
         for (index, ((_, copy), rest)) in copies.iter().zip(rests).enumerate() {
             let job = (key.queue, *next);
             batch.append(key, *next, copy.meta, &copy.payload);
@@ -151,11 +149,13 @@ impl Manager {
             let pop_time_ms = ledger.add_resting(job, rest, &mut reader, &mut changes);
             let note = notes.get(&index).cloned().unwrap_or_default();
             of.notes.put(job, note.for_resting_copy(pop_time_ms), &mut batch);
+            let row = DeliveryRef { queue: key.queue, offset: *next, pop_time_ms };
+            placed.push((row, &copy.payload[..]));
             *next += 1;
         }
         of.has_released.store(true, Ordering::Relaxed);
         record_changes(&mut batch, of.group, of.topic, &changes);
         self.settle.note_last_attempts(of, &changes);
-        Ok(Placement::Stored(state.store.submit(batch)))
+        Ok(Placement::Stored(self.submit_with_conditions(of, &ledger, &placed, batch)))
     }
 }

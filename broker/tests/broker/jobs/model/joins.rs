@@ -171,8 +171,6 @@ impl Family {
             self.end_child(&rig).await;
             rig.reopen()
         } else {
-            let snoozed = self.parents.iter_mut().filter(|parent| parent.state == Retrying);
-            snoozed.for_each(|parent| parent.state = Waiting);
             self.parents.retain(|parent| !matches!(parent.state, Succeeded | Cancelled));
             let target = scale_down(rig, workers()).await;
             create_queues(&target).await;
@@ -538,4 +536,26 @@ async fn parents_stay_beside_an_older_target_and_the_jobs_behind_them_move() {
         let jobs = rig.pop(PARENTS, PARENTS, 8, MINUTE).await;
         assert_eq!(Vec::from_iter(jobs.iter().map(Got::id)), [id]);
     }
+}
+
+#[tokio::test]
+async fn a_parent_waits_on_after_a_scale_down_and_starts_only_at_its_childs_end() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let parent = send_family(&rig, "root", 1).await;
+    take_step(&rig, &parent, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+    assert_eq!(wait(&rig, &parent, 0).await, response::SUCCESS);
+    let rig = scale_down(rig, workers()).await.reopen();
+    create_queues(&rig).await;
+    let tasks = tokio::spawn(rig.broker.clone().run_housekeeping());
+    expect(&rig, (PARENTS, "root"), Retrying, Some("0 of 1".to_owned())).await;
+    assert!(rig.pop(PARENTS, PARENTS, 1, MINUTE).await.is_empty());
+    let child = rig.pop(CHILDREN, CHILDREN, 1, MINUTE).await.pop().unwrap();
+    settle(&rig, &child, success("done")).await;
+    expect(&rig, (PARENTS, "root"), Waiting, None).await;
+    let parent = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    assert_eq!(parent.attempt(), 1);
+    let stage = take_step(&rig, &parent, 0, JoinStep::Read { from: 0 }).await;
+    assert!(matches!(stage, JoinStage::Over { .. }), "{stage:?}");
+    tasks.abort();
 }
