@@ -344,12 +344,16 @@ impl Metrics {
 
     pub(crate) fn acked(&self, done: u64, without_effect: u64) {
         self.acked.inc_by(done);
-        self.acks_refused.inc_by(without_effect);
+        if without_effect > 0 {
+            self.acks_refused.inc_by(without_effect);
+        }
     }
 
     pub(crate) fn changed(&self, done: u64, refused: u64) {
         self.changed.inc_by(done);
-        self.changes_refused.inc_by(refused);
+        if refused > 0 {
+            self.changes_refused.inc_by(refused);
+        }
     }
 
     pub(crate) fn malformed_frame(&self) {

@@ -39,8 +39,9 @@ pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
 
 pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ChangeInvisibleTimeRequestHeader = command.header()?;
-    check_invisible(header.invisible_time, command.ext.get(CHANGED_BY))?;
-    let by = ChangedBy::of_request(command.ext.get(CHANGED_BY));
+    let changed_by = command.ext.get(CHANGED_BY);
+    let by = ChangedBy::of_request(changed_by);
+    check_invisible(header.invisible_time, by)?;
     let died_with = number(command.ext.get(HOLDER_DIED_WITH));
     let works_on = command.ext.get(HOLDER_WORKS_ON).and_then(|said| said.parse().ok());
     let mut entry = LeaseChange {
@@ -50,7 +51,7 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult 
         by,
         client_chose_duration: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
     };
-    if command.ext.get(CHANGED_BY) == Some(FOR_BUFFER) {
+    if changed_by == Some(FOR_BUFFER) {
         let names = (header.consumer_group.as_str(), header.topic.as_str());
         entry = for_buffer(broker, names, &entry, header.suspend == Some(true));
     }
@@ -254,8 +255,8 @@ fn change_entry(
             "the entry's group or topic differs from the header's".into(),
         ));
     }
-    check_invisible(entry.invisible_time, entry.changed_by.as_deref())?;
     let by = ChangedBy::of_request(entry.changed_by.as_deref());
+    check_invisible(entry.invisible_time, by)?;
     let change = LeaseChange {
         lease: parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?,
         invisible_ms: entry.invisible_time,
@@ -309,8 +310,7 @@ fn decode_event(
     }
 }
 
-fn check_invisible(ms: i64, changed_by: Option<&str>) -> Result<(), BrokerError> {
-    let by = ChangedBy::of_request(changed_by);
+fn check_invisible(ms: i64, by: ChangedBy) -> Result<(), BrokerError> {
     let is_release = matches!(by, ChangedBy::Client | ChangedBy::Return);
     let max = if is_release { limits::RETRY_DELAY_MS_MAX } else { limits::INVISIBLE_MS_MAX };
     if (0..=max).contains(&ms) {

@@ -105,8 +105,9 @@ impl Broker {
 
 /// Routes a request to its handler and returns the response.
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
+    let code = canonical(command.code);
     // Every request moves this future several times, so the large ones within it are boxed.
-    let answer = match canonical(command.code) {
+    let answer = match code {
         request::SEND_MESSAGE => {
             Box::pin(send::send(broker, peer, command, send::SendFormat::LongNames)).await
         }
@@ -127,13 +128,12 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::BATCH_ACK_MESSAGE => ack::batch_ack(broker, command).await,
         request::CHANGE_MESSAGE_INVISIBLETIME => ack::change(broker, command).await,
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => ack::batch_change(broker, command).await,
-        code => treat(broker, command, handler(broker, peer, command, code)).await,
+        _ => treat(broker, command, handler(broker, peer, command, code)).await,
     };
     let mut answer = answer.unwrap_or_else(|error| {
         send::count_refusal(broker, command, &error);
         refusal(broker, &error)
     });
-    let code = canonical(command.code);
     if Treatment::of(code).proof.needs_put(answer.code) {
         Box::pin(ownership::prove(broker, command, &mut answer)).await;
     }

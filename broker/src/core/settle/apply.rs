@@ -30,8 +30,8 @@ pub(in crate::core) struct Settlement {
     pub(super) commit: Option<Commit>,
     /// Queues in which an end has unblocked a message group or freed in-flight capacity.
     unblocked: Vec<u32>,
-    /// The deliveries that were taken from holders that may work on.
-    revoked: Vec<DeliveryKey>,
+    /// The deliveries that were taken from holders that may work on. Few requests have any.
+    revoked: Option<Vec<DeliveryKey>>,
     aftermath: Option<Box<Aftermath>>,
     has_ends: bool,
 }
@@ -51,7 +51,7 @@ pub(super) struct Edit<'a> {
     pub(super) now_ms: i64,
     changes: &'a mut Vec<LedgerChange>,
     unblocked: &'a mut Vec<u32>,
-    revoked: Vec<DeliveryKey>,
+    revoked: Option<Vec<DeliveryKey>>,
     pub(super) ends: Option<Box<Ends>>,
     pub(super) has_ends: bool,
     has_releases: bool,
@@ -85,7 +85,7 @@ impl Settler {
             now_ms,
             changes: &mut changes,
             unblocked: &mut unblocked,
-            revoked: Vec::new(),
+            revoked: None,
             ends: None,
             has_ends: false,
             has_releases: false,
@@ -227,8 +227,10 @@ impl Settler {
             aftermath.topics.iter().for_each(|topic| topic.arrived(0));
         }
         // Only now can the reason of each stop be read.
-        for key in &settlement.revoked {
-            self.state.workers.lock().announce_stop(*key);
+        if let Some(revoked) = &settlement.revoked {
+            for key in revoked {
+                self.state.workers.lock().announce_stop(*key);
+            }
         }
         if !settlement.has_ends {
             return Ok(());
@@ -324,7 +326,7 @@ impl Edit<'_> {
     #[cold]
     pub(super) fn note_revoked(&mut self, DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef) {
         let Self { settler, group_topic: of, now_ms, .. } = *self;
-        self.revoked.push((of.job(queue, offset), pop_time_ms));
+        self.revoked.get_or_insert_default().push((of.job(queue, offset), pop_time_ms));
         let lease = self.ledger.get(queue, offset).filter(|it| it.pop_time_ms == pop_time_ms);
         if let Some(lease) = lease.filter(|it| it.is_leased(now_ms) && it.is_managed()) {
             let (at, cause) =
