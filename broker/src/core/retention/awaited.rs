@@ -3,7 +3,7 @@
 //! No group reads them, so nothing else would keep them through another topic's flood. They share a
 //! small part of the log evenly, so a flood of results displaces only its own.
 //!
-//! While another broker is away, the results that its parents may need get a larger part, at any age.
+//! While another broker is away, the results for its parents get a larger part, at any age.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

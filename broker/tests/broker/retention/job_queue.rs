@@ -211,7 +211,7 @@ async fn the_result_of_a_child_outlasts_its_retention_while_another_broker_is_do
         }
     };
     tokio::time::timeout(crate::support::LIMIT, noticed).await.unwrap();
-    // Without its tasks, the broker keeps what it has noticed, and only this test truncates its log.
+    // Without its tasks, the broker keeps what it has noticed, and only the test truncates.
     tasks.abort();
     tasks.await.unwrap_err();
     other.abort();

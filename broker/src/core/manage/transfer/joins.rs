@@ -82,7 +82,7 @@ impl Manager {
         shipments
     }
 
-    /// Submits the copies of resting jobs, each with its message. The parents among them go on waiting.
+    /// Submits the copies of resting jobs, given with their messages. Parents go on waiting.
     ///
     /// Snooze and condition are one write, or a crash could leave a parent that nothing wakes.
     pub(super) fn submit_with_conditions(
