@@ -48,7 +48,7 @@ impl Calendar {
         let needs_both = day.starts_with('*') || weekday.starts_with('*');
         let parser = CronParser::builder().sloppy_ranges(true).dom_and_dow(needs_both).build();
         let cron = parser
-            .parse(&[minute, hour, day, month, &step_to_sunday(weekday)].join(" "))
+            .parse(&[minute, hour, &plain_last(day), month, &step_to_sunday(weekday)].join(" "))
             .map_err(|error| format!("invalid cron expression {expression:?}: {error}"))?;
         let is_fixed = !minute.starts_with('*') && !hour.starts_with('*');
         Ok(Self { cron, zone: zone(timezone)?, is_fixed })
@@ -119,6 +119,17 @@ impl Calendar {
     fn next_on_clock(&self, after: DateTime) -> Option<DateTime> {
         self.cron.find_next_occurrence(&WallTime(after), false).ok().map(|time| time.0)
     }
+}
+
+/// Drops a step after `L` or `LW`, which has one day to choose from. Python's 0.4.0 took `L/2`.
+fn plain_last(days: &str) -> String {
+    let is_last = |start: &str| start.eq_ignore_ascii_case("L") || start.eq_ignore_ascii_case("LW");
+    let is_step = |step: &str| step.parse::<u64>().is_ok_and(|number| number > 0);
+    let shorten = |term: &str| match term.split_once('/') {
+        Some((start, step)) if is_last(start) && is_step(step) => start.to_owned(),
+        _ => term.to_owned(),
+    };
+    Vec::from_iter(days.split(',').map(shorten)).join(",")
 }
 
 /// Lets a step from one weekday reach 7, as in Debian's cron: `5/2` is Friday and Sunday.
@@ -255,6 +266,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_step_after_the_last_day_changes_nothing() {
+        let times = |day: &str| {
+            let calendar = Calendar::new(&format!("0 0 {day} * *"), "UTC").unwrap();
+            Vec::from_iter(calendar.times(0).take(30))
+        };
+        for (stepped, plain) in [("L/2", "L"), ("lw/3", "LW"), ("1,L/2", "1,L")] {
+            assert_eq!(times(stepped), times(plain), "{stepped}");
+        }
+        assert!(Calendar::new("0 0 L/0 * *", "UTC").is_err());
     }
 
     #[test]
