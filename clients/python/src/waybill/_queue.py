@@ -3,7 +3,16 @@
 import functools
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Protocol,
+    TypedDict,
+    TypeVar,
+    overload,
+)
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec.json import encode
@@ -37,6 +46,22 @@ JobHook = TypeVar(
     bound=Callable[[Job], AbstractContextManager[object] | AbstractAsyncContextManager[object]],
 )
 SendHook = TypeVar("SendHook", bound=Callable[[Send], AbstractContextManager[object]])
+
+
+class AsyncWorkOptions(TypedDict, total=False):
+    """The further arguments of `Queue.awork`. `waybill.work` has their meanings."""
+
+    stop_timeout: Duration | None
+    max_jobs: int | None
+    max_idle: Duration | None
+
+
+class WorkOptions(AsyncWorkOptions, total=False):
+    """Those of `Queue.work`, which can also have child processes."""
+
+    processes: int | None
+    max_jobs_per_process: int | None
+    max_memory_per_process: int | None
 
 
 class Decorator(Protocol):
@@ -241,45 +266,21 @@ class Queue:
         self,
         concurrency: int | None = None,
         *,
-        processes: int | None = None,
         drain_timeout: Duration | None = None,
-        stop_timeout: Duration | None = None,
-        max_jobs: int | None = None,
-        max_idle: Duration | None = None,
-        max_jobs_per_process: int | None = None,
-        max_memory_per_process: int | None = None,
+        **options: "Unpack[WorkOptions]",
     ) -> None:
         """Runs jobs until SIGTERM or Ctrl-C. It is `waybill.work` with this queue."""
-        work(
-            self,
-            concurrency=concurrency,
-            processes=processes,
-            drain_timeout=drain_timeout,
-            stop_timeout=stop_timeout,
-            max_jobs=max_jobs,
-            max_idle=max_idle,
-            max_jobs_per_process=max_jobs_per_process,
-            max_memory_per_process=max_memory_per_process,
-        )
+        work(self, concurrency=concurrency, drain_timeout=drain_timeout, **options)
 
     async def awork(
         self,
         concurrency: int | None = None,
         *,
         drain_timeout: Duration | None = None,
-        stop_timeout: Duration | None = None,
-        max_jobs: int | None = None,
-        max_idle: Duration | None = None,
+        **options: "Unpack[AsyncWorkOptions]",
     ) -> None:
         """Like `work`, in the running event loop. Cancelling the task counts as a signal."""
-        await awork(
-            self,
-            concurrency=concurrency,
-            drain_timeout=drain_timeout,
-            stop_timeout=stop_timeout,
-            max_jobs=max_jobs,
-            max_idle=max_idle,
-        )
+        await awork(self, concurrency=concurrency, drain_timeout=drain_timeout, **options)
 
     def drain(self, *, raise_errors: bool = False, skip_delays: bool = False) -> int:
         """Runs jobs on this thread until none is ready, and returns their number. For tests.
