@@ -3,9 +3,12 @@
 //! ```text
 //! Key:   "schedule/" · topic u32 big-endian           Value: Role as JSON
 //!        "schedule/" · topic u32 big-endian · name           ScheduleRow as JSON
+//!        "schedule/" · topic u32 big-endian · "/room"        RoomRow as JSON
 //! ```
 //!
 //! Times are Unix milliseconds. Releases up to 0.4.0 keep these rows, and send no jobs for them.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::schedules::{Definition, LastJob, Owner};
@@ -14,6 +17,11 @@ use waybill_protocol::internal::schedules::{Definition, LastJob, Owner};
 pub(crate) const FIRST: &[u8] = b"schedule/";
 /// A key beyond them.
 pub(crate) const END: &[u8] = b"schedule0";
+/// The name of a queue's [`RoomRow`], which no schedule can have.
+pub(crate) const ROOM: &str = "/room";
+
+/// A date at which a worker had room for a job, by target. That of the queue itself is empty.
+pub(crate) type RoomRow = BTreeMap<String, i64>;
 
 /// What this broker is to the schedules of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +50,9 @@ pub(crate) struct ScheduleRow {
     /// The planned times of the jobs that were sent since a worker was last known to have room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unattended: Vec<i64>,
+    /// The planned times whose jobs gave way to a new definition, once for each such job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<i64>,
 }
 
 /// Returns the key of a schedule, or for the empty name that of the role.

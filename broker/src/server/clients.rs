@@ -4,6 +4,7 @@
 use tracing::warn;
 use waybill_ops::access::remoting::Principal;
 use waybill_protocol::internal::members::{MEMBERS_VERSION, SidecarReport};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{
@@ -130,7 +131,15 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
         work_limit_ms: command.ext.get(WORK_LIMIT).and_then(|text| text.parse().ok()),
         is_silence: command.ext.get(SILENT).is_some(),
     };
-    let (handover, version) = broker.core().settle.apply_report(&source, report)?;
+    let ended = body.gone.iter().chain(&body.left);
+    let ended_sessions = Vec::from_iter(ended.filter(|id| is_session(id)).cloned());
+    let core = broker.core();
+    let (handover, version) = core.settle.apply_report(&source, report)?;
+    for id in &ended_sessions {
+        if !handover.answer.elsewhere.contains(id) {
+            core.schedules.end_session(id);
+        }
+    }
     let mut response = ok_json(&handover);
     if let Some(version) = version {
         response.ext.set_number(MEMBERS_VERSION, version);

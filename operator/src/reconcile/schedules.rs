@@ -71,6 +71,8 @@ pub(super) async fn apply(
         schedules: stated,
         is_start: true,
         tick: None,
+        worker: None,
+        is_leaving: false,
     });
     let name = spec.queue_name.clone().unwrap_or_else(|| queue.name_any());
     let (reason, problem) = match schedules::ask(&cluster, &name, &request).await {
@@ -129,5 +131,5 @@ fn declared(schedule: &Schedule) -> Result<Declared, String> {
         },
         target: None,
     };
-    Ok(Declared { name, definition, paused })
+    Ok(Declared { name, definition, paused, sidecar_timeout_ms: None })
 }

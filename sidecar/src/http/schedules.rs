@@ -1,7 +1,5 @@
 //! The calls about schedules.
 
-use std::collections::HashMap;
-
 use hyper::StatusCode;
 use serde_json::Value;
 use waybill_protocol::expiry::DEADLINE;
@@ -33,11 +31,6 @@ const LIST_DEFAULT: u64 = 100;
 pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds) -> Reply {
     let queue = queue_name(call.topic()?)?;
     let request = request(call, kind, ids)?;
-    let excesses = Box::pin(excess_timeouts(call, &queue, &request)).await;
-    // A worker only logs this, since a change of its queue must not keep it from starting.
-    if let (ScheduleRequest::Put { .. }, Some(text)) = (&request, excesses.first()) {
-        return Err(failure(ScheduleProblem::Refused(RefusalKind::Invalid, text.clone())));
-    }
     let asking =
         async { call.core.ask_schedules(&call.caller(), &queue, &request).await.map_err(failure) };
     let answer = match &request {
@@ -50,8 +43,7 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
         }
         _ => audit::record_as(call, &request.summary(), asking, |_| true).await?,
     };
-    let ScheduleAnswer { schedules, next, changed, job_id, mut warnings } = answer;
-    warnings.extend(excesses);
+    let ScheduleAnswer { schedules, next, changed, job_id, warnings } = answer;
     let mut schedules = schedules.into_iter().map(|one| to_wire(one, request.is_read()));
     Ok(match kind {
         ScheduleCall::List => json(&ScheduleList { schedules: schedules.collect(), next }),
@@ -65,29 +57,6 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
             json(&schedules.next().ok_or(Problem::Defect)?)
         }
     })
-}
-
-/// Describes each stated schedule whose job has a longer timeout than its queue allows.
-async fn excess_timeouts(call: &Call<'_>, queue: &str, request: &ScheduleRequest) -> Vec<String> {
-    let stated: &[Declared] = match request {
-        ScheduleRequest::Put { schedule, .. } => std::slice::from_ref(&**schedule),
-        ScheduleRequest::Declare(list) => &list.schedules,
-        _ => &[],
-    };
-    let caller = call.caller();
-    let mut texts = Vec::new();
-    for Declared { name, definition, .. } in stated {
-        let all: HashMap<String, String> = definition.job.properties.clone().into_iter().collect();
-        let Some(own_ms) = OwnSettings::of_map(&all).job_timeout_ms else { continue };
-        let target = definition.target.as_deref().unwrap_or(queue);
-        if let Some(limit_ms) = call.core.shorter_job_timeout_ms(&caller, target, own_ms).await {
-            texts.push(format!(
-                "schedule {name}: the job's timeout of {own_ms} ms exceeds that of the job queue \
-                 {target}, {limit_ms} ms; raise the queue's, and give the other jobs a shorter one"
-            ));
-        }
-    }
-    texts
 }
 
 fn request(
@@ -107,7 +76,7 @@ fn request(
         }
         ScheduleCall::Get => ScheduleRequest::Get { name },
         ScheduleCall::Put => {
-            let schedule = Box::new(declared(name, parse_leniently(&call.body)?)?);
+            let schedule = Box::new(declared(call, name, parse_leniently(&call.body)?)?);
             ScheduleRequest::Put { schedule, expected: Expected::Any }
         }
         ScheduleCall::Pause => ScheduleRequest::Pause { name, paused: true },
@@ -125,13 +94,17 @@ fn request(
 }
 
 fn declaration(call: &Call<'_>) -> Result<Declaration, Failure> {
-    let DeclaredSchedules { schedules: stated, start, tick } = parse(&call.body)?;
+    let DeclaredSchedules { schedules: stated, start, tick, worker, leave } = parse(&call.body)?;
+    let is_leaving = leave == Some(true);
+    if is_leaving && (worker.as_deref().is_none_or(str::is_empty) || !stated.is_empty()) {
+        return Err(Failure::invalid("leave needs the name of the worker, and an empty list"));
+    }
     let mut schedules = Vec::new();
     for (index, one) in stated.into_iter().enumerate() {
         if one.settings.paused.is_some() {
             return Err(Failure::invalid("a schedule in code has no field paused; leave it out"));
         }
-        let converted = declared(one.name, one.settings);
+        let converted = declared(call, one.name, one.settings);
         let mut schedule = converted.map_err(|failure| failure.in_entry("schedules", index))?;
         if let Some(target) = one.queue {
             schedule.definition.target = Some(queue_name(call.other_topic(&target)?)?);
@@ -139,10 +112,15 @@ fn declaration(call: &Call<'_>) -> Result<Declaration, Failure> {
         schedules.push(schedule);
     }
     let tick = tick.map(|tick| (tick.schedule, tick.at));
-    Ok(Declaration { owner: Owner::Code, schedules, is_start: start == Some(true), tick })
+    let is_start = start == Some(true);
+    Ok(Declaration { owner: Owner::Code, schedules, is_start, tick, worker, is_leaving })
 }
 
-fn declared(name: String, settings: ScheduleSettings) -> Result<Declared, Failure> {
+fn declared(
+    call: &Call<'_>,
+    name: String,
+    settings: ScheduleSettings,
+) -> Result<Declared, Failure> {
     let ScheduleSettings { cron, timezone, overlap, missed, paused, job } = settings;
     let definition = Definition {
         cron,
@@ -152,7 +130,8 @@ fn declared(name: String, settings: ScheduleSettings) -> Result<Declared, Failur
         job: template(job.unwrap_or_default())?,
         target: None,
     };
-    Ok(Declared { name, definition, paused })
+    let sidecar_timeout_ms = Some(call.core.config.get().renew_max_time_ms);
+    Ok(Declared { name, definition, paused, sidecar_timeout_ms })
 }
 
 /// Interprets a job as a send does, except for the times that count from each send.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use waybill_protocol::internal::schedules::{Definition, Owner};
 
+use super::rooms::Rooms;
+use super::workers::{LIST_GAP_MS, Workers};
 use crate::rows::schedule::Role;
 
 /// The time from a worker's list that differs until it wins, unless another confirms the schedule.
 ///
 /// Workers send their lists every minute, so each one that still has the schedule has two chances.
 const DOUBT_MS: i64 = 150_000;
-/// The time within which a running worker sends its next list.
-const LIST_GAP_MS: i64 = 75_000;
 /// The longest pause between two tries of a schedule that cannot send its job.
 const RETRY_MS_MAX: i64 = 30_000;
 
@@ -72,14 +72,14 @@ pub(crate) struct Index {
     /// Whether another broker is the home too, and this one has to give way.
     pub(crate) has_twin: bool,
     pub(crate) outcomes: Outcomes,
+    pub(crate) workers: Workers,
+    pub(crate) rooms: Rooms,
     entries: BTreeMap<Arc<str>, Entry>,
     agenda: BTreeSet<(i64, Arc<str>)>,
     /// The schedules of code and of the operator.
     declared: BTreeSet<Arc<str>>,
     failures: BTreeMap<Arc<str>, Failure>,
     doubts: BTreeMap<String, Doubt>,
-    /// The lease time of the latest list that had each schedule as it is.
-    confirmations: BTreeMap<String, i64>,
     bytes: usize,
     paused: usize,
 }
@@ -133,7 +133,7 @@ impl Index {
     pub(super) fn remove(&mut self, name: &str) {
         self.take(name);
         self.doubts.remove(name);
-        self.confirmations.remove(name);
+        self.workers.forget(name);
     }
 
     fn take(&mut self, name: &str) -> Option<Arc<str>> {
@@ -208,23 +208,21 @@ impl Index {
     }
 
     /// Records that a worker still has a schedule as it is.
-    pub(crate) fn confirm(&mut self, name: &str, now_ms: i64) {
+    pub(crate) fn confirm(&mut self, name: &str, worker: &str, now_ms: i64) {
         self.doubts.remove(name);
         if self.entries.contains_key(name) {
-            self.confirmations.insert(name.to_owned(), now_ms);
+            self.workers.hold(name, worker, now_ms);
         }
     }
 
-    /// Returns whether a worker that has a schedule may still run.
-    pub(crate) fn is_confirmed(&self, name: &str, now_ms: i64) -> bool {
-        self.confirmations.get(name).is_some_and(|ms| now_ms <= *ms + LIST_GAP_MS)
-    }
-
-    /// Returns whether lists differ from a schedule, and its last worker has missed a list.
+    /// Returns whether the last worker of a schedule is gone, and the newer ones lack it.
     pub(crate) fn is_abandoned(&self, name: &str, now_ms: i64) -> bool {
-        let Some(doubt) = self.doubts.get(name) else { return false };
-        let confirmed_ms = self.confirmations.get(name).copied().unwrap_or(doubt.since_ms);
-        !doubt.has_lapsed(now_ms) && confirmed_ms + LIST_GAP_MS < now_ms
+        let is_firm = self.doubts.get(name).is_some_and(|doubt| doubt.is_firm);
+        // After a restart, the workers that have it may not have repeated their lists yet.
+        if !self.workers.is_known(name) {
+            return is_firm;
+        }
+        !self.workers.is_held(name, now_ms) && (is_firm || self.workers.has_any(now_ms))
     }
 
     /// Returns the schedules that no worker has confirmed in time, with their replacements.

@@ -5,18 +5,22 @@
 //!
 //! - `calendar`, `plan`, `template`: the times, the rules and the job of one schedule
 //! - `table`, `index`: the schedules of one queue, in the store and in memory
+//! - `workers`, `rooms`: which workers have those schedules, and when they had room for their jobs
 
 pub(crate) mod calendar;
 pub(crate) mod index;
 pub(crate) mod plan;
+pub(crate) mod rooms;
 pub(crate) mod table;
 pub(crate) mod template;
+pub(crate) mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use waybill_protocol::internal::sessions::worker_of;
 use waybill_protocol::remoting::LeftBody;
 use waybill_store::Keyspace;
 
@@ -64,6 +68,15 @@ impl Schedules {
     /// Forgets the emptied table of a deleted topic, whose id is never used again.
     pub(crate) fn forget(&self, topic: u32) {
         self.tables.lock().remove(&topic);
+    }
+
+    /// Withdraws the list of a worker whose session has ended. `client` is that session's id.
+    pub(crate) fn end_session(&self, client: &str) {
+        let worker = worker_of(client);
+        let name = worker.split_once("@session").map_or(worker, |(name, _)| name);
+        for table in self.tables() {
+            table.index().workers.leave(name);
+        }
     }
 
     /// Returns the latest date at which a worker of this queue had room for a job, or `i64::MIN`.

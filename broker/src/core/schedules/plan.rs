@@ -34,6 +34,7 @@ pub(crate) fn create(definition: Definition, owner: Owner, now_ms: i64) -> Sched
         after_ms: now_ms,
         last_job: None,
         unattended: Vec::new(),
+        replaced: Vec::new(),
     }
 }
 
@@ -44,6 +45,17 @@ pub(crate) fn redefine(row: &mut ScheduleRow, new: Definition, due_ms: Option<i6
     let start_ms = due_ms.map_or(now_ms, |due_ms| now_ms.min(due_ms - 1));
     row.after_ms = row.after_ms.max(start_ms);
     row.definition = new;
+}
+
+/// Goes back before the `times`, whose jobs were cancelled for a new definition. That decides anew
+/// which times since then get a job.
+pub(crate) fn replace_jobs(row: &mut ScheduleRow, times: &[i64]) {
+    let Some(first_ms) = times.iter().copied().min() else { return };
+    row.after_ms = row.after_ms.min(first_ms - 1);
+    row.unattended.retain(|time| *time < first_ms);
+    row.replaced.extend(times);
+    let surplus = row.replaced.len().saturating_sub(2 * MISSED_MAX);
+    row.replaced.drain(..surplus);
 }
 
 /// Pauses or resumes a schedule. The times of a pause are not caught up.

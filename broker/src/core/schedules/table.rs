@@ -9,9 +9,10 @@ use waybill_store::{Admit, Batch, Keyspace};
 use super::calendar::Calendars;
 use super::index::{Entry, Index};
 use super::plan;
+use super::rooms::Rooms;
 use crate::core::state::State;
 use crate::error::BrokerError;
-use crate::rows::schedule::{self, Role, ScheduleRow};
+use crate::rows::schedule::{self, Role, RoomRow, ScheduleRow};
 
 /// The schedules of one job queue at this broker.
 pub(crate) struct Table {
@@ -57,8 +58,11 @@ impl Table {
     ) -> Result<(), BrokerError> {
         if name.is_empty() {
             self.index().role = Some(serde_json::from_slice(value).map_err(unreadable)?);
+        } else if name == schedule::ROOM {
+            self.index().rooms.stored = serde_json::from_slice(value).map_err(unreadable)?;
         } else {
-            let row = serde_json::from_slice(value).map_err(unreadable)?;
+            let row: ScheduleRow = serde_json::from_slice(value).map_err(unreadable)?;
+            self.index().rooms.note(&row);
             let entry = self.entry(&row, value.len(), 0, calendars);
             self.index().insert(name, entry);
         }
@@ -98,6 +102,7 @@ impl Table {
                 let value = serde_json::to_vec(row).unwrap_or_default();
                 bytes += value.len();
                 batch.put(Keyspace::Meta, &key, &value);
+                index.rooms.note(row);
                 index.insert(name.as_ref(), self.entry(row, value.len(), write, &mut calendars));
             } else {
                 batch.delete(Keyspace::Meta, &key);
@@ -122,12 +127,33 @@ impl Table {
             Some(role) => {
                 batch.put(Keyspace::Meta, &key, &serde_json::to_vec(role).unwrap_or_default());
             }
-            None => batch.delete(Keyspace::Meta, &key),
+            None => {
+                batch.delete(Keyspace::Meta, &key);
+                batch.delete(Keyspace::Meta, &schedule::key(self.topic, schedule::ROOM));
+            }
         }
         let mut index = self.index();
+        if role.is_none() {
+            index.rooms = Rooms::default();
+        }
         drop(self.state.store.submit(batch));
         index.role = role;
         index.has_twin = false;
+        Ok(())
+    }
+
+    /// Stores newer dates at which workers had room. [`Self::commit`] waits for that.
+    pub(crate) fn store_rooms(&self, dates: RoomRow) -> Result<(), BrokerError> {
+        if dates.is_empty() {
+            return Ok(());
+        }
+        self.state.store.admit(Admit::State)?;
+        let mut index = self.index();
+        index.rooms.stored.extend(dates);
+        let value = serde_json::to_vec(&index.rooms.stored).unwrap_or_default();
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, &schedule::key(self.topic, schedule::ROOM), &value);
+        drop(self.state.store.submit(batch));
         Ok(())
     }
 

@@ -7,10 +7,20 @@ use waybill_protocol::message::properties;
 
 use super::calendar::time_text;
 use crate::core::append::request::OutgoingMessage;
+use crate::rows::schedule::ScheduleRow;
 
 /// Returns the id of a planned time's job. The libraries of 0.4.0 give it the same.
 pub(crate) fn job_id(name: &str, time_ms: i64) -> String {
     format!("cron/{name}/{}", time_text(time_ms))
+}
+
+/// Like [`job_id`], with a number added if the job replaces a cancelled one, which keeps its id.
+pub(crate) fn current_id(name: &str, row: &ScheduleRow, time_ms: i64) -> String {
+    let id = job_id(name, time_ms);
+    match row.replaced.iter().filter(|time| **time == time_ms).count() {
+        0 => id,
+        earlier => format!("{id}/{}", earlier + 1),
+    }
 }
 
 /// Builds a job that is sent at `now_ms`.

@@ -1,8 +1,9 @@
 //! Applies the whole list of schedules that a worker's code, or a JobQueue, defines.
 //!
-//! In a rollout, old and new workers send different lists, and must not undo each other. So only a
-//! worker's first list changes a definition at once. Any other difference wins once no worker has
-//! confirmed the stored schedule for a while. Without any list, as in a pool at zero, all stays.
+//! In a rollout, old and new workers send different lists, and must not undo each other. So while a
+//! worker has the stored schedule, only another's first list changes it. Once only others are
+//! left, it holds back its jobs, and their next list replaces it, or their lists end it after a
+//! while. Without any list, as in a pool at zero, all stays.
 
 use std::collections::BTreeSet;
 
@@ -10,30 +11,53 @@ use tracing::info;
 use waybill_protocol::internal::schedules::{
     Declaration, Declared, LastJob, Owner, RefusalKind, ScheduleAnswer,
 };
+use waybill_protocol::job::JobState;
 use waybill_store::Admit;
 
 use super::{Queue, Rejection, jobs, requests};
 use crate::core::schedules::calendar::{Calendar, read_time};
+use crate::core::schedules::workers::UNNAMED;
 use crate::core::schedules::{plan, template};
 use crate::error::BrokerError;
+use crate::rows::schedule::ScheduleRow;
 
 /// The most schedules of one list, which is read in full at each repetition.
 const DECLARED_MAX: usize = 10_000;
+const WORKER_BYTES_MAX: usize = 512;
 
 pub(super) async fn apply(
     queue: &Queue<'_>,
     list: &Declaration,
 ) -> Result<ScheduleAnswer, Rejection> {
+    let worker = worker_of(list);
+    if worker.len() > WORKER_BYTES_MAX {
+        let text = format!("the name of a worker has at most {WORKER_BYTES_MAX} bytes");
+        return Err(Rejection::Refused(RefusalKind::Invalid, text));
+    }
+    if list.is_leaving {
+        queue.table.index().workers.leave(worker);
+        return Ok(ScheduleAnswer::default());
+    }
     let names = BTreeSet::from_iter(list.schedules.iter().map(|schedule| schedule.name.as_str()));
     if names.len() < list.schedules.len() || names.len() > DECLARED_MAX {
         let text = format!("a list has at most {DECLARED_MAX} schedules, each with its own name");
         return Err(Rejection::Refused(RefusalKind::Invalid, text));
     }
+    let mut answer = ScheduleAnswer::default();
     for schedule in &list.schedules {
         requests::check(queue, schedule)?;
+        if let Some(text) = requests::excess_timeout(queue, schedule) {
+            // A worker only logs this, since a change of its queue must not keep it from starting.
+            if list.owner != Owner::Code {
+                return Err(Rejection::Refused(RefusalKind::Invalid, text));
+            }
+            answer.warnings.push(text);
+        }
         tokio::task::coop::consume_budget().await;
     }
-    let mut answer = ScheduleAnswer::default();
+    if list.owner == Owner::Code {
+        queue.table.index().workers.listed(worker, queue.broker.now());
+    }
     for schedule in &list.schedules {
         state_one(queue, list, schedule, &mut answer).await?;
     }
@@ -42,9 +66,10 @@ pub(super) async fn apply(
     for name in absent {
         if list.owner == Owner::Code {
             queue.table.index().doubt(&name, None, list.is_start, queue.broker.now());
-            let is_confirmed = queue.table.index().is_confirmed(&name, queue.broker.now());
-            if list.is_start && !is_confirmed {
-                Box::pin(withdraw_unattended(queue, &name)).await?;
+            if is_first_of_new_code(queue, list, &name)
+                && let Some(row) = queue.table.read(&name).await?
+            {
+                Box::pin(withdraw_unattended(queue, &name, &row, &row.unattended)).await;
             }
         } else {
             queue.table.write(&[(name, None)], Admit::Deletion)?;
@@ -75,36 +100,82 @@ async fn state_one(
             ));
             return Ok(());
         }
-        if list.owner == Owner::Code && !list.is_start && old.definition != schedule.definition {
+        let is_repeated = list.owner == Owner::Code && !list.is_start;
+        let is_abandoned = queue.table.index().is_abandoned(name, queue.broker.now());
+        if is_repeated && !is_abandoned && old.definition != schedule.definition {
             let replacement = Some(schedule.definition.clone());
             queue.table.index().doubt(name, replacement, false, queue.broker.now());
             return Ok(());
         }
     }
-    let row = requests::updated(queue, old.clone(), schedule, list.owner);
+    let mut row = requests::updated(queue, old.clone(), schedule, list.owner);
     if old.as_ref() != Some(&row) {
         requests::store(queue, name, &row)?;
         answer.changed = true;
     }
-    queue.table.index().confirm(name, queue.broker.now());
+    if list.owner != Owner::Code {
+        return Ok(());
+    }
+    let mut cancelled = Vec::new();
+    if let Some(old) = &old
+        && old.definition != row.definition
+    {
+        if is_first_of_new_code(queue, list, name) {
+            let times = outdated_times(old, &row);
+            cancelled = Box::pin(withdraw_unattended(queue, name, old, &times)).await;
+        }
+        queue.table.index().workers.forget(name);
+    }
+    queue.table.index().confirm(name, worker_of(list), queue.broker.now());
+    if !cancelled.is_empty() {
+        plan::replace_jobs(&mut row, &cancelled);
+        queue.table.write(&[(name, Some(row))], Admit::State)?;
+    }
     Ok(())
 }
 
-/// Cancels the jobs that have woken a pool at zero, whose code no longer has their schedule.
-async fn withdraw_unattended(queue: &Queue<'_>, name: &str) -> Result<(), BrokerError> {
-    let Some(row) = queue.table.read(name).await? else { return Ok(()) };
-    let target = jobs::target(queue, &row.definition);
-    let room_ms = jobs::room_ms(queue, target);
-    let mut ids = Vec::new();
-    for time in &row.unattended {
-        if *time >= room_ms {
-            ids.push(template::job_id(name, *time));
-        }
+fn worker_of(list: &Declaration) -> &str {
+    list.worker.as_deref().unwrap_or(UNNAMED)
+}
+
+/// Returns whether a worker starts while none runs that has the schedule, as in a pool at zero.
+fn is_first_of_new_code(queue: &Queue<'_>, list: &Declaration, name: &str) -> bool {
+    list.is_start && !queue.table.index().workers.is_held(name, queue.broker.now())
+}
+
+/// Returns the times of the unattended jobs that a new definition would not have sent.
+fn outdated_times(old: &ScheduleRow, new: &ScheduleRow) -> Vec<i64> {
+    let before = &old.definition;
+    let after = &new.definition;
+    let mut times = old.unattended.clone();
+    if before.job == after.job
+        && before.target == after.target
+        && let Ok(calendar) = Calendar::new(&after.cron, &after.timezone)
+    {
+        times.retain(|time| calendar.next(*time - 1) != Some(*time));
     }
-    if !ids.is_empty() {
-        jobs::find(queue.broker, target, ids, true).await;
+    times
+}
+
+/// Cancels the jobs of these times that have woken a pool at zero, and returns their times.
+async fn withdraw_unattended(
+    queue: &Queue<'_>,
+    name: &str,
+    row: &ScheduleRow,
+    times: &[i64],
+) -> Vec<i64> {
+    let room_ms = jobs::room_ms(queue, &row.definition);
+    let mut times = times.to_vec();
+    times.retain(|time| *time >= room_ms);
+    if times.is_empty() {
+        return times;
     }
-    Ok(())
+    let ids = Vec::from_iter(times.iter().map(|time| template::current_id(name, row, *time)));
+    let states = jobs::find(queue.broker, jobs::target(queue, &row.definition), ids, true).await;
+    times.retain(|time| {
+        states.get(&template::current_id(name, row, *time)) == Some(&JobState::Cancelled)
+    });
+    times
 }
 
 /// Replaces or deletes the schedules that no worker has any more. The caller is the writer.
@@ -113,12 +184,13 @@ pub(super) async fn end_outdated(queue: &Queue<'_>) -> Result<(), BrokerError> {
     for (name, replacement) in outdated {
         let old = queue.table.read(&name).await?;
         let row = replacement.map(|definition| {
-            let stated = Declared { name: name.clone(), definition, paused: None };
+            let stated = Declared::new(name.clone(), definition);
             requests::updated(queue, old, &stated, Owner::Code)
         });
         let action = if row.is_some() { "replacing" } else { "deleting" };
         queue.table.write(&[(&name, row)], Admit::State)?;
-        queue.table.index().confirm(&name, queue.broker.now());
+        queue.table.index().workers.forget(&name);
+        queue.table.index().confirm(&name, UNNAMED, queue.broker.now());
         info!(queue = queue.name(), schedule = name, "{action} a schedule that no worker has");
     }
     Ok(())

@@ -94,16 +94,17 @@ impl Round {
         let calendar = calendar.map_err(BrokerError::Illegal)?;
         let destination = self.router.route(queue, &row.definition).await?;
         let target = jobs::target(queue, &row.definition).to_owned();
-        let room_ms = jobs::room_ms(queue, &target);
+        let room_ms = jobs::room_ms(queue, &row.definition);
         let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {
-            let id = template::job_id(name, *time);
+            let id = template::current_id(name, &firing.row, *time);
             let job = template::job(name, &firing.row.definition, &id, *time, now_ms);
             jobs.push(job.map_err(BrokerError::Illegal)?);
         }
         for time in &firing.withdrawn {
-            self.withdrawn.entry(target.clone()).or_default().push(template::job_id(name, *time));
+            let id = template::current_id(name, &firing.row, *time);
+            self.withdrawn.entry(target.clone()).or_default().push(id);
         }
         self.jobs += jobs.len().max(firing.withdrawn.len());
         self.bytes += bytes * jobs.len().max(1);
@@ -125,7 +126,7 @@ async fn send(queue: &Queue<'_>, to: &Destination, bundle: Bundle) -> Result<(),
     for (name, Firing { times, skipped_from, mut row, .. }) in bundle.firings {
         let mut index = queue.table.index();
         for (tick, SentJob { id }) in times.into_iter().zip(results.by_ref()) {
-            if id == template::job_id(&name, tick) {
+            if id == template::current_id(&name, &row, tick) {
                 index.outcomes.sent += 1;
                 row.last_job = Some(LastJob { message_id: id, tick, state: None });
             } else {

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use waybill_ops::config::sidecar::Config as SidecarConfig;
+use waybill_protocol::group_settings::RENEW_MAX_TIME;
+use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::internal::schedules::{
     Declared, Definition, Expected, JobTemplate, LastJob, Owner, PAGE_MAX, RefusalKind, Schedule,
     ScheduleAnswer, ScheduleRequest, check_name,
@@ -112,6 +115,9 @@ async fn put(
         return Err(invalid("only a schedule in code can send to another queue".into()));
     }
     check(queue, schedule)?;
+    if let Some(text) = excess_timeout(queue, schedule) {
+        return Err(invalid(text));
+    }
     let old = queue.table.read(name).await?;
     match &old {
         Some(row) if row.owner != Owner::Api => return Err(conflict(name, row.owner)),
@@ -201,6 +207,23 @@ pub(super) fn check(queue: &Queue<'_>, schedule: &Declared) -> Result<(), Reject
         return Err(named(format!("its definition exceeds {row_max} bytes; shorten the body")));
     }
     Ok(())
+}
+
+/// Describes the problem if a schedule's job has a longer timeout than its queue allows.
+pub(super) fn excess_timeout(queue: &Queue<'_>, schedule: &Declared) -> Option<String> {
+    let Declared { name, definition, sidecar_timeout_ms, .. } = schedule;
+    let own_ms = OwnSettings::take(&mut definition.job.properties.clone()).job_timeout_ms?;
+    let target = jobs::target(queue, definition);
+    let group = queue.core.state.catalog().group(target)?;
+    let stated_ms = RENEW_MAX_TIME.number(&group.config.attributes).or(*sidecar_timeout_ms);
+    let limit_ms = stated_ms.unwrap_or_else(|| SidecarConfig::default().renew_max_time_ms);
+    if own_ms <= limit_ms {
+        return None;
+    }
+    Some(format!(
+        "schedule {name}: the job's timeout of {own_ms} ms exceeds that of the job queue {target}, \
+         {limit_ms} ms; raise the queue's, and give the other jobs a shorter one"
+    ))
 }
 
 /// Returns the row of a schedule that is stated anew.

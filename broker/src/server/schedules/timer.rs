@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
-use super::{Queue, declare, fire, home, moves};
+use super::{Queue, declare, fire, home, jobs, moves};
 use crate::Broker;
 use crate::core::schedules::plan::CORRECTION_MS;
 
@@ -118,10 +118,12 @@ async fn clear_deleted(broker: &Broker) {
 }
 
 fn has_work(queue: &Queue<'_>) -> bool {
-    is_due(queue) || moves::is_needed(queue) || {
-        let index = queue.table.index();
-        index.is_home() && !index.outdated(queue.broker.now()).is_empty()
+    if is_due(queue) || moves::is_needed(queue) {
+        return true;
     }
+    let is_home = queue.table.index().is_home();
+    let has_outdated = !queue.table.index().outdated(queue.broker.now()).is_empty();
+    is_home && (has_outdated || !jobs::unstored_rooms(queue).is_empty())
 }
 
 fn is_due(queue: &Queue<'_>) -> bool {
@@ -138,6 +140,7 @@ async fn work(queue: Queue<'_>) -> bool {
             result = moves::leave(&queue).await;
         } else if queue.table.index().is_home() {
             result = declare::end_outdated(&queue).await;
+            result = result.and(queue.table.store_rooms(jobs::unstored_rooms(&queue)));
         }
     }
     // Requests get their turn between the rounds. Schedules that fail fall due again, so the
@@ -154,7 +157,7 @@ async fn work(queue: Queue<'_>) -> bool {
     if let Err(error) = &result
         && !queue.broker.is_stopping()
     {
-        warn!(queue = queue.name(), %error, "cannot move or end schedules, retrying");
+        warn!(queue = queue.name(), %error, "cannot move, end or update schedules, retrying");
     }
     result.is_ok()
 }

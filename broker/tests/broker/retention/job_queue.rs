@@ -228,7 +228,7 @@ async fn a_schedule_outlives_the_segment_that_stored_it() {
     let rig = rig();
     create(&rig, &Settings::default()).await;
     let definition = schedules::Definition::new("0 0 * * *");
-    let schedule = Box::new(Declared { name: "s".into(), definition, paused: None });
+    let schedule = Box::new(Declared::new("s".into(), definition));
     rig.ok(ScheduleRequest::Put { schedule, expected: Expected::Any }.command("t")).await;
     next_round(&rig).await;
     let rig = rebuilt(rig).await;

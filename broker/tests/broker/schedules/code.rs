@@ -1,12 +1,33 @@
 //! Schedules that workers' code or a JobQueue defines, and the ticks of 0.4.0.
 
 use waybill_protocol::internal::schedules::{Declaration, Owner};
+use waybill_protocol::remoting::VouchBody;
 
 use super::*;
 
 fn declaration(owner: Owner, is_start: bool, schedules: &[(&str, &str)]) -> Declaration {
     let schedules = schedules.iter().map(|(name, cron)| declared(name, Definition::new(cron)));
-    Declaration { owner, schedules: schedules.collect(), is_start, tick: None }
+    let schedules = schedules.collect();
+    Declaration { owner, schedules, is_start, tick: None, worker: None, is_leaving: false }
+}
+
+/// Sends the first list of a worker with this session.
+async fn start(rig: &Rig, worker: &str, schedules: Vec<Declared>) -> ScheduleAnswer {
+    let worker = Some(worker.to_owned());
+    let list = Declaration { worker, schedules, ..declaration(Owner::Code, true, &[]) };
+    ask(rig, ScheduleRequest::Declare(list)).await
+}
+
+async fn leave(rig: &Rig, worker: &str) {
+    let worker = Some(worker.to_owned());
+    let list = Declaration { worker, is_leaving: true, ..declaration(Owner::Code, false, &[]) };
+    ask(rig, ScheduleRequest::Declare(list)).await;
+}
+
+fn with_body(cron: &str, body: &str) -> Definition {
+    let mut definition = Definition::new(cron);
+    definition.job.body = Some(body.into());
+    definition
 }
 
 async fn state(rig: &Rig, is_start: bool, schedules: &[(&str, &str)]) -> ScheduleAnswer {
@@ -84,6 +105,108 @@ async fn a_pool_at_zero_runs_no_job_of_a_schedule_that_its_new_code_lacks() {
     pass(&rig, 61 * MINUTE_MS).await;
     state(&rig, true, &old[..1]).await;
     assert_eq!(work(&rig).await, ["kept/09:00"]);
+}
+
+#[tokio::test]
+async fn a_removed_schedule_sends_no_job_once_its_last_worker_has_drained() {
+    let rig = rig().await;
+    let old = || vec![declared("s", minutely(Missed::Latest))];
+    rig.clock.advance(MINUTE_MS - 1_000);
+    start(&rig, "old@1", old()).await;
+    start(&rig, "old@2", old()).await;
+    start(&rig, "new@3", Vec::new()).await;
+    leave(&rig, "old@1").await;
+    pass(&rig, 1_000).await;
+    assert_eq!(sent(&rig.broker), ["s/08:01"]);
+    // Its last list comes after that of the new worker.
+    start(&rig, "old@2", old()).await;
+    leave(&rig, "old@2").await;
+    pass(&rig, MINUTE_MS).await;
+    assert_eq!(sent(&rig.broker), ["s/08:01"]);
+}
+
+#[tokio::test]
+async fn after_a_rollback_the_next_list_restores_the_old_definition() {
+    let rig = rig().await;
+    let old = [("s", "0 1 * * *")];
+    state(&rig, true, &old).await;
+    start(&rig, "new@2", vec![declared("s", Definition::new("0 2 * * *"))]).await;
+    assert!(!state(&rig, false, &old).await.changed);
+    leave(&rig, "new@2").await;
+    state(&rig, false, &old).await;
+    assert_eq!(crons(&rig).await, ["s 0 1 * * *"]);
+}
+
+#[tokio::test]
+async fn a_list_ends_with_the_session_of_its_worker() {
+    let rig = Rig::with(|config| config.client_gone_after = 30_000);
+    rig.ok(create_queue(serde_json::json!({}))).await;
+    start(&rig, "old@1", vec![declared("s", minutely(Missed::Latest))]).await;
+    start(&rig, "new@2", Vec::new()).await;
+    let session = vec!["old@1+q@session".to_owned()];
+    let sidecar = VouchBody { sidecar_id: "sidecar".into(), ..VouchBody::default() };
+    let alive = VouchBody { alive: session.clone(), ..sidecar.clone() };
+    for body in [alive, VouchBody { gone: session, ..sidecar }] {
+        rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
+    }
+    pass(&rig, MINUTE_MS).await;
+    assert_eq!(sent(&rig.broker), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_pool_at_zero_runs_the_jobs_that_its_new_code_defines() {
+    let rig = rig().await;
+    let names = ["job", "kept", "times", "wider"];
+    let old = names.map(|name| declared(name, with_body("0 9 * * *", "old")));
+    start(&rig, "old@1", old.to_vec()).await;
+    leave(&rig, "old@1").await;
+    pass(&rig, 61 * MINUTE_MS).await;
+    assert_eq!(sent(&rig.broker).len(), 4);
+    let new = vec![
+        declared("job", with_body("0 9 * * *", "new")),
+        declared("kept", with_body("0 9 * * *", "old")),
+        declared("times", with_body("0 10 * * *", "old")),
+        declared("wider", with_body("0 9,12 * * *", "old")),
+    ];
+    start(&rig, "new@2", new).await;
+    let rig = rig.reopen();
+    pass(&rig, 0).await;
+    assert_eq!(work(&rig).await, ["job/09:00/2", "kept/09:00", "wider/09:00"]);
+    let job = stored(&rig.broker).pop().unwrap();
+    assert_eq!(&job.body[..], b"new");
+    assert_eq!(properties::get(&job.properties, "waybill-tick"), Some("2027-01-15T09:00:00Z"));
+}
+
+#[tokio::test]
+async fn a_timeout_above_the_queues_is_refused_except_in_code() {
+    let rig = Rig::new();
+    rig.ok(create_queue(serde_json::json!({ "jobTimeoutMs": 60_000 }))).await;
+    ask(&rig, put("equal", with_timeout(60_000))).await;
+    let long = declared("long", with_timeout(60_001));
+    let mut resource = declaration(Owner::Operator, true, &[]);
+    resource.schedules.push(long.clone());
+    for request in [put("long", with_timeout(60_001)), ScheduleRequest::Declare(resource)] {
+        let (kind, text) = refusal(&rig, request).await;
+        assert!(kind == Some(RefusalKind::Invalid) && text.contains("exceeds that of"), "{text}");
+    }
+    let answer = start(&rig, "worker@1", vec![long]).await;
+    assert!(answer.changed && answer.warnings.concat().contains("exceeds that of"));
+}
+
+#[tokio::test]
+async fn a_queue_without_a_timeout_has_that_of_the_sidecar() {
+    let rig = rig().await;
+    let definition = with_timeout(DAY_MS);
+    assert_eq!(refusal(&rig, put("s", definition.clone())).await.0, Some(RefusalKind::Invalid));
+    let schedule =
+        Box::new(Declared { sidecar_timeout_ms: Some(DAY_MS), ..declared("s", definition) });
+    assert!(ask(&rig, ScheduleRequest::Put { schedule, expected: Expected::Any }).await.changed);
+}
+
+fn with_timeout(timeout_ms: i64) -> Definition {
+    let mut definition = Definition::new(EVERY_MINUTE);
+    definition.job.properties.insert("WAYBILL_JOB_TIMEOUT_MS".into(), timeout_ms.to_string());
+    definition
 }
 
 #[tokio::test]

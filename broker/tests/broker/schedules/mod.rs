@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 mod code;
+mod model;
 
 use waybill_broker::{Broker, BrokerConfig};
 use waybill_protocol::internal::job_queue::{self, QueueRequest, Settings};
@@ -38,7 +39,7 @@ async fn rig() -> Rig {
 }
 
 fn declared(name: &str, definition: Definition) -> Declared {
-    Declared { name: name.into(), definition, paused: None }
+    Declared::new(name.into(), definition)
 }
 
 pub(crate) fn put(name: &str, definition: Definition) -> ScheduleRequest {
@@ -210,6 +211,27 @@ async fn a_job_keeps_its_place_in_a_backlog_that_moves() {
         pass(&rig, MINUTE_MS / 2).await;
     }
     assert_eq!(work(&rig).await, ["latest/08:01", "latest/08:02", "none/08:01"]);
+}
+
+#[tokio::test]
+async fn a_restart_takes_no_place_that_a_job_has_earned_and_gives_none() {
+    for (has_had_room, expected) in [(true, &["s/08:01", "s/08:02"][..]), (false, &["s/08:02"][..])]
+    {
+        let rig = rig().await;
+        rig.send("q", "backlog").await;
+        ask(&rig, put("s", minutely(Missed::Latest))).await;
+        pass(&rig, MINUTE_MS).await;
+        pass(&rig, 1_000).await;
+        if has_had_room {
+            assert_eq!(rig.pop("q", "q", 1, DAY_MS / 4).await[0].id(), "backlog");
+        }
+        pass(&rig, 1_000).await;
+        let rig = rig.reopen();
+        pass(&rig, MINUTE_MS).await;
+        let mut jobs = work(&rig).await;
+        jobs.retain(|id| id != "backlog");
+        assert_eq!(jobs, expected);
+    }
 }
 
 #[tokio::test]

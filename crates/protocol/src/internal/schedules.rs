@@ -201,6 +201,7 @@ pub struct Schedule {
 
 /// One schedule of a [`Declaration`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Declared {
     /// Its name.
     pub name: String,
@@ -208,6 +209,17 @@ pub struct Declared {
     pub definition: Definition,
     /// Whether it is paused. Without a value, a pause stays as it is.
     pub paused: Option<bool>,
+    /// The job timeout of a queue that has none of its own, if a sidecar passes the schedule on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sidecar_timeout_ms: Option<i64>,
+}
+
+impl Declared {
+    /// States a definition, and leaves a pause as it is.
+    #[must_use]
+    pub fn new(name: String, definition: Definition) -> Self {
+        Self { name, definition, paused: None, sidecar_timeout_ms: None }
+    }
 }
 
 /// All schedules that one worker's code, or the JobQueue, defines.
@@ -222,6 +234,12 @@ pub struct Declaration {
     pub is_start: bool,
     /// The name and the time in a tick of 0.4.0's libraries, which the worker has received.
     pub tick: Option<(String, String)>,
+    /// The name of the worker's session, with whose end the list is withdrawn.
+    #[serde(default)]
+    pub worker: Option<String>,
+    /// Whether that worker takes no more jobs, and only withdraws its earlier list.
+    #[serde(default)]
+    pub is_leaving: bool,
 }
 
 /// What a put expects to find.
@@ -307,7 +325,7 @@ pub struct ScheduleAnswer {
     pub changed: bool,
     /// For a run, the id of its job, or of the unfinished job that has prevented it.
     pub job_id: Option<String>,
-    /// The declared schedules that have no effect, and why.
+    /// The declared schedules and settings that have no effect, and why.
     pub warnings: Vec<String>,
 }
 

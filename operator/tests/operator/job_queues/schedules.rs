@@ -29,6 +29,9 @@ async fn the_brokers_have_the_schedules_of_the_resource_and_no_earlier_ones() {
     let never = json!({ "name": "never", "cron": "0 0 30 2 *" });
     let (reason, message) = apply(&rig, json!({ "schedules": [never] })).await;
     assert!(reason == Reason::InvalidSpec && message.contains("never fires"), "{message}");
+    let long = json!({ "name": "long", "cron": "0 0 * * *", "job": { "jobTimeout": "4h" } });
+    let (reason, message) = apply(&rig, json!({ "schedules": [long] })).await;
+    assert!(reason == Reason::InvalidSpec && message.contains("exceeds that of"), "{message}");
     assert_eq!(list().await.len(), 2);
 
     ask(&broker, ScheduleRequest::Pause { name: "nightly".into(), paused: true }).await;

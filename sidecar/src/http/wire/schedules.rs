@@ -37,6 +37,10 @@ pub struct DeclaredSchedules {
     pub start: Option<bool>,
     /// The body of a job with the tag `waybill.tick`, which a library of 0.4.0 has left.
     pub tick: Option<OldTick>,
+    /// The name of the worker's session. Its list is withdrawn when that session ends.
+    pub worker: Option<String>,
+    /// True once that worker takes no more jobs. It withdraws its list, and `schedules` is empty.
+    pub leave: Option<bool>,
 }
 
 /// A schedule in a worker's code.

@@ -117,7 +117,7 @@ async fn edit(cluster: &Cluster, queue: &str, name: &str) -> History {
     let put = || {
         let mut definition = Definition { missed: Missed::All, ..Definition::new("* * * * *") };
         definition.job.body = Some(sim.now().to_string());
-        let schedule = Box::new(Declared { name: name.into(), definition, paused: None });
+        let schedule = Box::new(Declared::new(name.into(), definition));
         ScheduleRequest::Put { schedule, expected: Expected::Any }
     };
     let pause = |paused| ScheduleRequest::Pause { name: name.into(), paused };

@@ -183,7 +183,7 @@ impl ChangeArgs {
     fn put(&self, mut old: Definition, expected: Expected) -> Result<ScheduleRequest, Failure> {
         self.settings.apply(&mut old)?;
         let name = self.schedule.name.clone();
-        let schedule = Box::new(Declared { name, definition: old, paused: None });
+        let schedule = Box::new(Declared::new(name, old));
         Ok(ScheduleRequest::Put { schedule, expected })
     }
 }
