@@ -10,6 +10,7 @@ import waybill
 from harness import servers
 from harness.waiting import until
 from support import APP, Cluster, echo_on, reaches
+from waybill import _schedule
 
 DAY = timedelta(days=1)
 # The last time of a daily schedule. The next is too far away to disturb a test.
@@ -53,6 +54,14 @@ def test_invalid_schedules_are_refused(site):
         queue.schedule(DAILY, call)
     with pytest.raises(waybill.Rejected, match="schedule echo: .* never fires"):
         asyncio.run(queue.awork())
+
+
+@pytest.mark.parametrize("day", ["L", "LW"])
+def test_a_step_after_the_last_day_keeps_its_days(site, day):
+    queue, _ = scheduled(site, f"0 0 {day}/2 * *")
+    plain = queue.schedules.put("plain", f"0 0 {day} * *", echo_on(queue).call(1))
+    site.work(queue)
+    assert until("it is stated", lambda: queue.schedules.get("report")).next == plain.next
 
 
 def test_any_process_manages_schedules_without_a_worker(site):
@@ -130,8 +139,16 @@ def test_a_schedule_in_code_belongs_to_its_workers(site, ordered):
     until("a new worker changes it", lambda: queue.schedules.get("report").cron == "0 0 1 1 *")
 
 
-def test_a_draining_worker_no_longer_states_its_schedules(site, monkeypatch):
-    monkeypatch.setattr("waybill._schedule.LIST_INTERVAL_S", 0.02)
+def test_a_draining_worker_withdraws_its_schedules(site, monkeypatch):
+    lists, declare = [], _schedule.declare
+
+    async def record(channel, schedules, **more):
+        warnings = await declare(channel, schedules, **more)
+        lists.append(more)
+        return warnings
+
+    monkeypatch.setattr(_schedule, "declare", record)
+    monkeypatch.setattr(_schedule, "LIST_INTERVAL_S", 0.02)
     queue, _ = scheduled(site)
     path = f"http://{site.endpoint}/v1/queues/q/schedules/report?force=true"
 
@@ -148,7 +165,7 @@ def test_a_draining_worker_no_longer_states_its_schedules(site, monkeypatch):
         await has_begun.wait()
         await asyncio.to_thread(until, "it is stated", lambda: queue.schedules.get("report"))
         worker.cancel()
-        await asyncio.sleep(0.3)  # A list may be on its way.
+        await asyncio.to_thread(until, "it is withdrawn", lambda: lists and "leave" in lists[-1])
         await asyncio.to_thread(lambda: urlopen(Request(path, method="DELETE")).close())
         await asyncio.sleep(0.3)
         assert not worker.done()
@@ -156,6 +173,7 @@ def test_a_draining_worker_no_longer_states_its_schedules(site, monkeypatch):
         await asyncio.wait([worker])
 
     asyncio.run(drain())
+    assert lists[-1] == {"worker": lists[0]["worker"], "leave": True}
     assert queue.schedules.get("report") is None
 
 

@@ -114,7 +114,7 @@ function withEitherDay(cron: string): string {
 export async function declare(
   queue: RemoteQueue,
   declared: Iterable<Declared>,
-  more: { start?: boolean; tick?: unknown },
+  more: { start?: boolean; tick?: unknown; worker?: string; leave?: boolean },
   signal?: AbortSignal,
 ): Promise<string[]> {
   const schedules = [];
@@ -130,25 +130,25 @@ export async function declare(
 /**
  * @internal Repeats a worker's list. An empty one matters too: it ends those of older code.
  *
- * A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
+ * A worker may finish its last job hours after a deploy, so it withdraws its list when it drains.
  */
 export async function keepDeclared(
   queue: RemoteQueue,
   schedules: Map<string, Declared>,
-  signal: AbortSignal,
-  isDraining: () => boolean,
+  worker: { session: string; signal: AbortSignal; draining: AbortSignal },
   onTried: () => void,
 ): Promise<void> {
+  const { session, signal, draining } = worker;
   let stated: Declared[] | undefined;
   let logged: string[] = [];
-  while (!signal.aborted && !isDraining()) {
+  while (!draining.aborted) {
     const list = [...schedules.values()];
     // A module that is reloaded replaces its schedules.
     const start = !stated || list.some((schedule) => !stated?.includes(schedule));
     let warnings: string[] = [];
     let pauseMs = LIST_INTERVAL_MS;
     try {
-      warnings = await declare(queue, list, { start }, signal);
+      warnings = await declare(queue, list, { start, worker: session }, signal);
       stated = list;
     } catch (error) {
       if (list.length > 0 && !signal.aborted) {
@@ -161,8 +161,11 @@ export async function keepDeclared(
     for (const warning of warnings) if (!logged.includes(warning)) queue.connection.warn(warning);
     logged = warnings;
     onTried();
-    await pause(pauseMs, signal);
+    await pause(pauseMs, draining);
   }
+  // Without this call, the list ends with the session, or when the next one is overdue.
+  if (signal.aborted) return;
+  await declare(queue, [], { worker: session, leave: true }, signal).catch(() => undefined);
 }
 
 /**

@@ -76,6 +76,31 @@ describe("a schedule", { concurrency: 4 }, () => {
     await assert.rejects(scene.queue.schedules.delete("form-0"), { code: "SCHEDULE_CONFLICT" });
   });
 
+  it("in code is withdrawn by a worker that drains", async (t) => {
+    const scene = await Scene.open(t, server);
+    let hasBegun = false;
+    let mayEnd = false;
+    const slow = scene.queue.job("slow", async () => {
+      hasBegun = true;
+      await until(() => mayEnd);
+    });
+    scene.queue.schedule(DAILY, slow.call());
+    await slow.send();
+    const stop = scene.work({ drainTimeoutMs: DAY_MS });
+    await until(() => hasBegun);
+    const stopped = stop();
+    const lists = () =>
+      scene
+        .requests("/schedules")
+        .map(({ body }) => JSON.parse(body) as { worker: string; leave?: boolean });
+    await until(() => lists().some(({ leave }) => leave));
+    mayEnd = true;
+    await stopped;
+    const worker = lists()[0]?.worker;
+    assert.match(worker ?? "", /@/);
+    assert.deepEqual(lists().at(-1), { schedules: [], worker, leave: true });
+  });
+
   for (const [missed, count] of [
     ["latest", 1],
     ["all", 100],

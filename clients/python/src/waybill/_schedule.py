@@ -1,6 +1,7 @@
 """Schedules, which the server holds and fires."""
 
 import asyncio
+import contextlib
 import os
 from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from dataclasses import dataclass
@@ -112,19 +113,20 @@ async def declare(channel: Channel, schedules: Mapping[str, Fields], **more: Any
 async def keep_declared(
     channel: Channel,
     schedules: Mapping[str, Fields],
-    is_draining: Callable[[], bool],
+    worker: str,
+    is_draining: asyncio.Event,
     has_tried: asyncio.Event,
 ) -> None:
     """Repeats a worker's list. An empty one matters too: it ends the schedules of older code.
 
-    A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
+    A worker may finish its last job hours after a deploy, so it withdraws its list when it drains.
     """
     is_start = True
     logged: list[str] = []
-    while True:
+    while not is_draining.is_set():
         pause_s = LIST_INTERVAL_S
         try:
-            warnings = await declare(channel, schedules, start=is_start)
+            warnings = await declare(channel, schedules, start=is_start, worker=worker)
             is_start = False
         except Error as error:
             # A later list is the same, so only a change at the server can have made it invalid.
@@ -141,9 +143,12 @@ async def keep_declared(
                 log.warning("%s", warning)
         logged = warnings
         has_tried.set()
-        await asyncio.sleep(pause_s)
-        if is_draining():
-            return
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(is_draining.wait(), pause_s)
+    has_tried.set()
+    # Without this call, the list ends with the session, or when the next one is overdue.
+    with contextlib.suppress(Error):
+        await declare(channel, {}, worker=worker, leave=True)
 
 
 class Schedules:
@@ -172,8 +177,8 @@ class Schedules:
 
         The arguments are those of `Queue.schedule`. Without `paused`, a pause stays as it is.
         """
-        body = settings_of(self._queue, cron, call, timezone, overlap, missed)
-        return read_schedule(block(self._ask(True, "PUT", name, "", body | present(paused=paused))))
+        settings = settings_of(self._queue, cron, call, timezone, overlap, missed)
+        return block(self._put(True, name, settings, paused))
 
     async def aput(
         self,
@@ -187,8 +192,8 @@ class Schedules:
         paused: bool | None = None,
     ) -> Schedule:
         """Like `put`, for asyncio."""
-        body = settings_of(self._queue, cron, call, timezone, overlap, missed)
-        return read_schedule(await self._ask(False, "PUT", name, "", body | present(paused=paused)))
+        settings = settings_of(self._queue, cron, call, timezone, overlap, missed)
+        return await self._put(False, name, settings, paused)
 
     def get(self, name: str) -> Schedule | None:
         """Returns a schedule, or None if there is none of this name."""
@@ -208,19 +213,19 @@ class Schedules:
 
     def pause(self, name: str) -> Schedule:
         """Lets the planned times pass without a job."""
-        return read_schedule(block(self._ask(True, "POST", name, "/pause")))
+        return block(self._change(True, name, "/pause"))
 
     async def apause(self, name: str) -> Schedule:
         """Like `pause`, for asyncio."""
-        return read_schedule(await self._ask(False, "POST", name, "/pause"))
+        return await self._change(False, name, "/pause")
 
     def resume(self, name: str) -> Schedule:
         """Sends jobs again, from the next planned time on."""
-        return read_schedule(block(self._ask(True, "POST", name, "/resume")))
+        return block(self._change(True, name, "/resume"))
 
     async def aresume(self, name: str) -> Schedule:
         """Like `resume`, for asyncio."""
-        return read_schedule(await self._ask(False, "POST", name, "/resume"))
+        return await self._change(False, name, "/resume")
 
     def run(self, name: str) -> str:
         """Sends the job now, and returns its id. The planned times stay as they are.
@@ -235,11 +240,11 @@ class Schedules:
 
     def delete(self, name: str) -> bool:
         """Deletes a schedule, and none of its jobs. Returns False if there was none."""
-        return bool(block(self._ask(True, "DELETE", name))["deleted"])
+        return block(self._delete(True, name))
 
     async def adelete(self, name: str) -> bool:
         """Like `delete`, for asyncio."""
-        return bool((await self._ask(False, "DELETE", name))["deleted"])
+        return await self._delete(False, name)
 
     async def _ask(
         self, is_blocking: bool, method: str, name: str, verb: str = "", body: Fields | None = None
@@ -249,6 +254,18 @@ class Schedules:
         channel = self._channel(is_blocking)
         path = f"/{quote(name, safe='')}{verb}"
         return await channel.repeat(lambda: call(channel, method, path, body), channel.timeout)
+
+    async def _put(
+        self, is_blocking: bool, name: str, settings: Fields, paused: bool | None
+    ) -> Schedule:
+        body = settings | present(paused=paused)
+        return read_schedule(await self._ask(is_blocking, "PUT", name, "", body))
+
+    async def _change(self, is_blocking: bool, name: str, verb: str) -> Schedule:
+        return read_schedule(await self._ask(is_blocking, "POST", name, verb))
+
+    async def _delete(self, is_blocking: bool, name: str) -> bool:
+        return bool((await self._ask(is_blocking, "DELETE", name))["deleted"])
 
     async def _get(self, is_blocking: bool, name: str) -> Schedule | None:
         try:

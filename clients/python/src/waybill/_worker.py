@@ -64,6 +64,7 @@ class Worker:
         self._early_stops: dict[Key, StopReason] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_draining = self._was_interrupted = False
+        self._has_closed_feeds = asyncio.Event()
         self._has_ended = asyncio.Event()
         self._error: BaseException | None = None
 
@@ -147,8 +148,9 @@ class Worker:
             schedules = feed.registry.schedules
             tried = asyncio.Event()
             first_lists.append(tried)
-            self._spawn(keep_declared(feed.channel, schedules, lambda: self._is_draining, tried))
-        # The first list cancels the waiting jobs of schedules that this code no longer has.
+            name = feed.session.name
+            self._spawn(keep_declared(feed.channel, schedules, name, self._has_closed_feeds, tried))
+        # The first list cancels the waiting jobs of schedules that the code has lost or changed.
         with contextlib.suppress(asyncio.TimeoutError):
             for tried in first_lists:
                 await asyncio.wait_for(tried.wait(), FIRST_LIST_S)
@@ -268,6 +270,7 @@ class Worker:
     def _close_feeds(self) -> None:
         self._is_draining = True
         self._receiver.is_open = False
+        self._has_closed_feeds.set()
 
     def _end_if_drained(self) -> None:
         if self._is_draining and all(attempt.is_hung for attempt in self._attempts.values()):

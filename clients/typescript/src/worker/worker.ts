@@ -43,6 +43,8 @@ interface RunningJob {
 /** Receives from its queues as many jobs as it can begin, until it is asked to stop. */
 export class Worker {
   readonly #end = new AbortController();
+  /** Aborted once the worker takes no more jobs. */
+  readonly #draining = new AbortController();
   readonly #name: string;
   readonly #sources: Source[];
   readonly #sessions: Session[] = [];
@@ -69,7 +71,7 @@ export class Worker {
     private readonly config: Config,
   ) {
     const { signal } = this.#end;
-    setMaxListeners(0, signal);
+    setMaxListeners(0, signal, this.#draining.signal);
     this.#sources = queues.map((served) => ({
       ...served,
       reports: newReports(served.queue.connection, signal),
@@ -132,14 +134,17 @@ export class Worker {
     this.#runner = this.#newRunner(keeper);
     await this.#runner.start();
     if (this.#state !== "starting") return;
-    const isDraining = () => this.#state === "draining" || this.#state === "stopping";
-    const firstLists = this.#sources.map(
-      ({ queue, definitions }) =>
-        new Promise<void>((onTried) => {
-          keepDeclared(queue, definitions.schedules, signal, isDraining, onTried).catch(this.#fail);
-        }),
-    );
-    // The first list cancels the waiting jobs of schedules that this code no longer has.
+    const draining = this.#draining.signal;
+    const firstLists = this.#groups.flatMap((group, index) => {
+      const worker = { session: this.#sessionName(index), signal, draining };
+      return group.map(
+        ({ queue, definitions }) =>
+          new Promise<void>((onTried) => {
+            keepDeclared(queue, definitions.schedules, worker, onTried).catch(this.#fail);
+          }),
+      );
+    });
+    // The first list cancels the waiting jobs of schedules that this code has dropped or changed.
     await Promise.race([Promise.all(firstLists), pause(FIRST_LIST_MS, signal)]);
     if (this.#state !== "starting") return;
     for (const [index, group] of this.#groups.entries()) this.#openSession(keeper, group, index);
@@ -162,6 +167,10 @@ export class Worker {
     return new LocalRunner(this.#sources, concurrency, keeper);
   }
 
+  #sessionName(index: number): string {
+    return this.#groups.length === 1 ? this.#name : `${this.#name}.${index}`;
+  }
+
   #openSession(keeper: Keeper, sources: Source[], index: number): void {
     for (const { queue, definitions } of sources) {
       const { functions, schedules } = definitions;
@@ -170,7 +179,7 @@ export class Worker {
       }
     }
     const session: Session = new Session(keeper, sources, {
-      name: this.#groups.length === 1 ? this.#name : `${this.#name}.${index}`,
+      name: this.#sessionName(index),
       concurrency: this.config.concurrency,
       onEvent: (event) => this.#onEvent(session, event),
     });
@@ -362,6 +371,7 @@ export class Worker {
   #drain(): void {
     if (this.#state === "draining" || this.#state === "stopping") return;
     this.#state = "draining";
+    this.#draining.abort();
     this.#runner?.drain?.();
     this.#after(this.config.drainTimeoutMs, () => this.#stopJobs());
     this.#plan();
@@ -370,6 +380,7 @@ export class Worker {
   #stopJobs(): void {
     if (this.#state === "stopping") return;
     this.#state = "stopping";
+    this.#draining.abort();
     this.#runner?.drain?.();
     for (const { attempt } of this.#running) attempt?.stop("shutdown");
     this.#after(CLEANUP_MS, () => {
