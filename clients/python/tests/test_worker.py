@@ -34,6 +34,26 @@ def test_queues_share_a_concurrency_a_name_a_keeper_and_a_clean_stop(site):
     assert site.notes().count(f"loaded {worker.pid}") == 1
 
 
+def test_a_death_with_a_job_of_each_queue_blames_neither_and_isolates_both(site):
+    runs = [fleet.video.send("video"), fleet.mail.send("mail")]
+    line = "fleet:videos fleet:mails --concurrency 2"
+    worker = site.command(line)
+    site.noted("begin video")
+    site.noted("begin mail")
+    worker.kill()
+
+    def begun():
+        return [note.split()[1] for note in site.notes() if note.startswith("begin")]
+
+    site.command(line)
+    until("a job begins again", lambda: len(begun()) >= 3)
+    until("the other waits", lambda: sum(run.status().state == "running" for run in runs) == 1)
+    assert len(begun()) == 3
+    for gate in ("video", "mail"):
+        (site.folder / gate).touch()
+    assert all(run.result(LIMIT_S) for run in runs)
+
+
 def test_a_backlog_starves_no_queue(site):
     queues, order = [site.queue("a"), site.queue("b"), site.queue("idle")], []
     functions = [queue.job(name="note")(lambda job, name: order.append(name)) for queue in queues]

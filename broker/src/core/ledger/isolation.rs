@@ -27,7 +27,7 @@ impl Lease {
     }
 
     /// Returns the load that this delivery puts on its holder.
-    fn load(&self, max_attempts: u32) -> HolderLoad {
+    pub(in crate::core) fn load(&self, max_attempts: u32) -> HolderLoad {
         HolderLoad {
             leased: 1,
             max: self.load_limit(self.attempts.saturating_sub(1), max_attempts),
@@ -75,6 +75,8 @@ pub(super) struct ReservedHolder {
     holder: u32,
     leased: usize,
     seen_ms: i64,
+    /// Whether the group's limits would have let the holder take a message.
+    pub(super) has_room: bool,
 }
 
 impl Ledger {
@@ -139,6 +141,32 @@ impl Ledger {
         if self.reserved_holder.as_ref().is_some_and(is_better) {
             return None;
         }
-        Some(ReservedHolder { holder, leased: load.leased, seen_ms: self.clock_ms })
+        Some(ReservedHolder { holder, leased: load.leased, seen_ms: self.clock_ms, has_room: true })
+    }
+
+    /// Returns the reserved holder, if its worker's other queues must respect the reservation.
+    ///
+    /// A queue that is paused or at a limit would keep that worker waiting for nothing.
+    pub(in crate::core) fn reserved_across_queues(&self, now_ms: i64) -> Option<u32> {
+        let reserved = self.reserved_holder?;
+        if reserved.has_room && reserved.seen_ms > now_ms - WAIT_MS {
+            Some(reserved.holder)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether an overdue suspect waits for this holder's load to fall.
+    pub(in crate::core) fn waits_for(
+        &self,
+        holder: u32,
+        load: HolderLoad,
+        max_attempts: u32,
+    ) -> bool {
+        let firsts =
+            self.queues.iter().filter_map(|(id, queue)| Some((queue.next_suspect(None)?, *id)));
+        let oldest = firsts.min().and_then(|((_, offset), id)| self.get(id, offset));
+        oldest
+            .is_some_and(|suspect| self.reservation(suspect, holder, load, max_attempts).is_some())
     }
 }

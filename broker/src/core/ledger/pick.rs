@@ -180,8 +180,11 @@ impl Ledger {
         let max_attempts = picker.allowance.facts.max_attempts;
         let reservation =
             self.reservation(suspect, request.terms.holder, picker.load.holder, max_attempts);
-        if reservation.is_some() && request.mode == Mode::Lease {
-            self.reserved_holder = reservation;
+        if let Some(mut reserved) = reservation
+            && request.mode == Mode::Lease
+        {
+            reserved.has_room = picker.allowance.messages > 0;
+            self.reserved_holder = Some(reserved);
         }
         reservation.is_some()
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tracing::warn;
 use waybill_ops::budget::{Charge, MEMORY, SMALL_BYTES};
 use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::sessions::Siblings;
 use waybill_schedule::Shortfall;
 use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
@@ -85,6 +86,8 @@ pub(in crate::core) struct Pick {
     pub(super) shortfall: Shortfall,
     /// Whether the client has to wait because it keeps failing.
     pub(super) is_backing_off: bool,
+    /// Whether a suspect of another queue leaves the client's worker no room for a message.
+    pub(super) is_worker_full: bool,
     has_expired: bool,
     /// Covers the payloads and their copy in the answer, until a port charges that.
     _memory: Option<Charge>,
@@ -178,6 +181,11 @@ impl Receiver {
             state.mark_each_skipped(group_topic, &reader.filtered);
         }
         pick.now_ms = ledger.now_ms();
+        if holder_outside.max < usize::MAX && demand.client.and_then(Siblings::of).is_some() {
+            let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
+            let here = ledger.load_of(pick.now_ms, request.terms.holder, max_attempts);
+            pick.is_worker_full = holder_outside.and(here).leased >= holder_outside.max;
+        }
         pick.away = pick.away.or(reader.away());
         pick.payloads.reserve_exact(pick.batch.messages.len());
         for message in &pick.batch.messages {

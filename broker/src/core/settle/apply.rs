@@ -247,6 +247,7 @@ impl Settler {
     #[inline]
     fn wake_for_lower_load(&self, group: u32) -> bool {
         self.state.limit_waiters.lease_ended(group);
+        self.state.wake_siblings(group);
         let has_suspects = self.state.suspects.has(group);
         if has_suspects {
             self.state.wake_group(group);

@@ -109,6 +109,7 @@ impl Settler {
     /// poison message would use up the attempts of its whole batch. A client that comes back can
     /// still acknowledge and extend.
     pub(super) fn record_likely_deaths(&self, disconnected: &[Arc<str>]) {
+        self.state.suspects.siblings.forget_old_deaths(self.state.now());
         let holders = self.state.holders.numbers(disconnected);
         let mut loads = self.state.suspects.last_loads.lock();
         loads.retain(|holder, _| holders.contains(holder));
@@ -162,9 +163,10 @@ impl Settler {
             }
         }
         for (holder, leases) in &mut leased {
+            let Some(id) = self.state.holders.name(*holder) else { continue };
+            *leases = (*leases).max(self.state.leases_of_dead_worker(&id));
             // Its other jobs may be on other brokers.
-            let id = self.state.holders.name(*holder);
-            let profile = id.and_then(|id| self.state.workers.lock().profile(&id));
+            let profile = self.state.workers.lock().profile(&id);
             if profile.is_some_and(|profile| profile.has_several_jobs) {
                 *leases = (*leases).max(2);
             }

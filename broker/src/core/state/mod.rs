@@ -8,7 +8,7 @@
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `subscriptions`, `members`, `workers`, `drains`: consumers
+//! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `workers`, `drains`: consumers
 //! - `pools`, `exits`: the Deployments in which they run, and their containers that have failed
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
@@ -51,6 +51,7 @@ pub(crate) mod queues;
 pub(crate) mod readmission;
 pub(crate) mod record;
 mod retry_backlog;
+mod siblings;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;

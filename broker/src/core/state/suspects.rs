@@ -2,6 +2,7 @@
 //!
 //! Each [ledger](crate::core::ledger) limits the load of a suspect's holder within its own topic.
 //! While a group has suspects, a poll also counts the client's leases on the group's other topics.
+//! `siblings` adds those in a worker's other queues.
 //! Without suspects, the cost is one atomic load.
 
 use std::collections::{HashMap, HashSet};
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::State;
 use super::group_topic::GroupTopic;
+use super::siblings::SiblingLoads;
 use crate::core::ledger::HolderLoad;
 
 /// Groups that may have suspects.
@@ -20,12 +22,23 @@ pub(in crate::core) struct Suspects {
     count: AtomicUsize,
     /// The load of each disconnected holder before the first of its leases expired.
     pub(crate) last_loads: Mutex<HashMap<u32, u32>>,
+    pub(in crate::core) siblings: SiblingLoads,
 }
 
 impl Suspects {
     /// Returns whether the group may have suspects.
     pub(in crate::core) fn has(&self, group: u32) -> bool {
-        self.count.load(Ordering::Relaxed) > 0 && self.groups.lock().contains(&group)
+        self.has_any() && self.groups.lock().contains(&group)
+    }
+
+    /// Returns whether any group may have suspects.
+    pub(in crate::core) fn has_any(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the groups that may have suspects.
+    pub(super) fn groups(&self) -> HashSet<u32> {
+        self.groups.lock().clone()
     }
 
     /// Records a holder's death in the group. The caller must not hold a ledger's lock.
@@ -40,12 +53,24 @@ impl Suspects {
 }
 
 impl State {
-    /// Returns a client's load on the group's other topics.
+    /// Returns a client's load on the group's other topics, and in its worker's other queues.
+    #[inline]
     pub(in crate::core) fn load_outside(
         &self,
         group_topic: &GroupTopic,
         client: Option<&str>,
     ) -> HolderLoad {
+        if !self.suspects.has_any() {
+            return HolderLoad::ANY;
+        }
+        let in_group = self.load_on_other_topics(group_topic, client);
+        match client {
+            Some(client) => in_group.and(self.load_in_other_queues(group_topic.group, client)),
+            None => in_group,
+        }
+    }
+
+    fn load_on_other_topics(&self, group_topic: &GroupTopic, client: Option<&str>) -> HolderLoad {
         let mut load = HolderLoad::ANY;
         if !self.suspects.has(group_topic.group) {
             return load;

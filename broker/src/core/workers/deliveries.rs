@@ -2,12 +2,34 @@
 
 use std::sync::Arc;
 
+use waybill_protocol::internal::sessions::Siblings;
+
 use super::sessions::{DeliveryKey, Session, SessionJob};
 use super::table::Workers;
+use crate::rows::note::JobKey;
 
 const DELIVERIES_MAX: usize = 1_000_000;
 
+/// A delivery to one session of a worker with several queues. Its lease may have ended.
+pub(in crate::core) struct WorkerJob {
+    pub(in crate::core) client: Arc<str>,
+    pub(in crate::core) job: JobKey,
+    pub(in crate::core) pop_time_ms: i64,
+}
+
 impl Workers {
+    /// Returns the deliveries to all sessions of a worker.
+    pub(in crate::core) fn jobs_of_worker(&self, siblings: Siblings<'_>) -> Vec<WorkerJob> {
+        let mut jobs = Vec::new();
+        for (client, worker) in siblings.among(&self.entries) {
+            let Some(session) = worker.session.as_deref() else { continue };
+            for &(job, pop_time_ms) in session.jobs.keys() {
+                jobs.push(WorkerJob { client: Arc::clone(client), job, pop_time_ms });
+            }
+        }
+        jobs
+    }
+
     pub(in crate::core) fn has_session_jobs(&self) -> bool {
         !self.owners.is_empty()
     }

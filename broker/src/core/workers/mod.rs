@@ -29,6 +29,7 @@ mod sweep;
 mod table;
 
 pub(in crate::core) use deadline::{Interruption, Outage, deadline};
+pub(in crate::core) use deliveries::WorkerJob;
 pub(in crate::core) use heartbeats::Expiry;
 pub(crate) use heartbeats::Profile;
 pub(in crate::core) use kind::{ADOPTION_MS, MANAGED_GRACE_MS, OVERDUE_MS, RESUME_MS, host_of};

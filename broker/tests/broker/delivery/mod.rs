@@ -18,5 +18,6 @@ mod redrive;
 mod reset;
 mod retry;
 mod session_news;
+mod several_queues;
 mod sidecar_outages;
 mod worker_model;

@@ -3,6 +3,11 @@
 //! The stream and the calls of a worker's session may reach different sidecars, so only the brokers
 //! know all its jobs. A request may wait, and the broker then responds when it has news.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::message::java_hash;
@@ -34,6 +39,54 @@ pub fn worker_of(client: &str) -> &str {
     match client.split_once(QUEUE_MARK) {
         Some((worker, _)) if is_in_name(worker) && is_session(client) => worker,
         _ => client,
+    }
+}
+
+/// The sessions of one worker with several queues.
+///
+/// They also have one access key, so that no user can join another's worker by taking its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Siblings<'a> {
+    /// The part of their ids before the queue.
+    prefix: &'a str,
+    /// The part after the queue.
+    suffix: &'a str,
+}
+
+impl<'a> Siblings<'a> {
+    /// Returns `None` unless the client is such a session.
+    #[must_use]
+    pub fn of(client: &'a str) -> Option<Self> {
+        let queue_start = worker_of(client).len() + QUEUE_MARK.len_utf8();
+        let (prefix, rest) = client.split_at_checked(queue_start)?;
+        let suffix = rest.get(rest.find('@')?..)?;
+        Some(Self { prefix, suffix })
+    }
+
+    /// Returns whether a client is one of them.
+    #[must_use]
+    pub fn contains(self, client: &str) -> bool {
+        Siblings::of(client).is_some_and(|other| other == self)
+    }
+
+    /// Returns their entries in a map by client id.
+    pub fn among<V>(
+        self,
+        clients: &'a BTreeMap<Arc<str>, V>,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a V)> {
+        clients
+            .range::<str, _>((Bound::Included(self.prefix), Bound::Unbounded))
+            .take_while(move |(client, _)| client.starts_with(self.prefix))
+            .filter(move |(client, _)| self.contains(client))
+    }
+}
+
+/// Returns a key that a client shares with its [`Siblings`], and with no other client.
+#[must_use]
+pub fn worker_key(client: &str) -> Cow<'_, str> {
+    match Siblings::of(client) {
+        Some(Siblings { prefix, suffix }) => Cow::Owned(format!("{prefix}{suffix}")),
+        None => Cow::Borrowed(client),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use waybill_protocol::internal::sessions::{KnownSession, StoppedJob};
+use waybill_protocol::internal::sessions::{KnownSession, Siblings, StoppedJob};
 
 use super::missed::MissedAnswers;
 use super::queues::QueueTurn;
@@ -148,6 +148,14 @@ impl FollowedSessions {
 
     pub(super) fn find(&self, client: &str) -> Option<Arc<Session>> {
         self.entries.lock().get(client).map(|entry| Arc::clone(&entry.session))
+    }
+
+    /// Returns the other sessions of a worker with several queues. Scans all sessions.
+    pub(super) fn siblings_of(&self, client: &str) -> Vec<Arc<Session>> {
+        let Some(siblings) = Siblings::of(client) else { return Vec::new() };
+        let entries = self.entries.lock();
+        let others = entries.iter().filter(|(id, _)| ***id != *client && siblings.contains(id));
+        others.map(|(_, entry)| Arc::clone(&entry.session)).collect()
     }
 
     pub(super) fn set_concurrency(&self, session: &Session, concurrency: Option<u16>) {

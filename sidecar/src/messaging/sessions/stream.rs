@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use waybill_protocol::internal::sessions::StoppedJob;
@@ -212,7 +213,15 @@ impl Drop for SessionStream {
 /// This sidecar would neither release that job nor count it, and so blame the death on the others.
 /// If a broker is slow, the worker gets the usual grace period, in which the news arrives.
 async fn report_death(core: Arc<Messaging>, session: Arc<Session>) {
-    if timeout(limits::SESSION_SYNC_PERIOD, core.sync_session(&session)).await.is_ok() {
+    let syncing = async {
+        core.sync_session(&session).await;
+        // A lone job gets the blame, unless the worker had one of another queue.
+        if session.has_broker(|news| news.leases == 1) {
+            let siblings = core.followed.siblings_of(&session.client);
+            join_all(siblings.iter().map(|sibling| core.sync_session(sibling))).await;
+        }
+    };
+    if timeout(limits::SESSION_SYNC_PERIOD, syncing).await.is_ok() {
         core.sessions.record_death(&session.client);
     }
 }

@@ -112,7 +112,7 @@ impl ReceiptTable {
             if let Some(limit) =
                 slot.and_then(|slot| self.id_of(slot)).zip(*leases_max).filter(|_| is_new)
             {
-                self.isolated.entry(client.into()).or_default().limits.push(limit);
+                self.isolation_of(client).limits.push(limit);
             }
             live.extend(slot);
         }

@@ -1,12 +1,14 @@
 //! Interns names, so that entries store only numbers.
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher, Hash, RandomState},
     sync::Arc,
 };
 
 use hashbrown::HashTable;
 use waybill_protocol::handle::TopicType;
+use waybill_protocol::internal::sessions::Siblings;
 
 use super::{
     completions::{CompletionLog, DeliveryOrder},
@@ -146,6 +148,8 @@ pub(super) struct Names {
     pub(super) targets: Interner<Target>,
     pub(super) owners: Interner<Owner>,
     pub(super) clients: Interner<Client>,
+    /// The clients that are one of a worker's several sessions.
+    queue_sessions: BTreeMap<Arc<str>, u32>,
 }
 
 impl Names {
@@ -155,6 +159,7 @@ impl Names {
             targets: Interner::new(),
             owners: Interner::new(),
             clients: Interner::new(),
+            queue_sessions: BTreeMap::new(),
         }
     }
 
@@ -168,10 +173,25 @@ impl Names {
 
     /// Returns a client's id, interning it if necessary.
     pub(super) fn client(&mut self, id: &str) -> u32 {
-        match self.find_client(id) {
-            Some(number) => number,
-            None => self.clients.insert(self.hashing.hash_one(id), Client::new(id)),
+        if let Some(number) = self.find_client(id) {
+            return number;
         }
+        let number = self.clients.insert(self.hashing.hash_one(id), Client::new(id));
+        if Siblings::of(id).is_some() {
+            self.queue_sessions.insert(id.into(), number);
+        }
+        number
+    }
+
+    /// Returns a client, or all sessions of its worker if that has several queues.
+    pub(super) fn clients_of_worker(&self, id: &str) -> Vec<&Client> {
+        let numbers: Vec<u32> = match Siblings::of(id) {
+            Some(siblings) => {
+                siblings.among(&self.queue_sessions).map(|(_, number)| *number).collect()
+            }
+            None => self.find_client(id).into_iter().collect(),
+        };
+        numbers.into_iter().filter_map(|number| self.clients.get(number)).collect()
     }
 
     pub(super) fn find_owner(&self, client: u32, group: &str) -> Option<u32> {
@@ -208,11 +228,9 @@ impl Names {
 
     /// Removes a client that has no leases and is not marked as lost.
     pub(super) fn release_client(&mut self, number: u32) {
-        if self
-            .clients
-            .get(number)
-            .is_some_and(|client| client.owners.is_empty() && !client.is_marked())
-        {
+        let Some(client) = self.clients.get(number) else { return };
+        if client.owners.is_empty() && !client.is_marked() {
+            self.queue_sessions.remove(&*client.id);
             self.clients.remove(number);
         }
     }

@@ -2,10 +2,12 @@
 //!
 //! A broker limits the load of a suspect's holder, but it sees only its own leases, and a push
 //! consumer polls all brokers at once. The sidecar therefore applies each limit to the total.
+//! The sessions of a worker with several queues die together, so they have one total.
 
 use std::{collections::HashMap, sync::Arc};
 
 use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::internal::sessions::worker_key;
 
 use super::{
     Id, ReceiptTable,
@@ -18,7 +20,7 @@ use crate::receipts::types::{DrainPolicy, Holder, Offer, ReceivedLease};
 /// Time for a client to fetch a suspect again once that has become visible.
 const RESERVED_MS: i64 = 1_000;
 
-/// The clients that have suspects or wait for one. Nearly always empty.
+/// The workers that have suspects or wait for one, by [`worker_key`]. Nearly always empty.
 pub(super) type IsolatedClients = HashMap<Arc<str>, Isolation>;
 
 #[derive(Default)]
@@ -30,9 +32,14 @@ pub(super) struct Isolation {
 }
 
 impl ReceiptTable {
-    /// Records that a client died, so that its releases report how many messages it had.
+    /// Records that a client died, so that its releases report how many messages its worker had.
     pub fn record_death(&mut self, client: &str) {
-        let leases = u32::try_from(self.unfinished(client).count()).unwrap_or(u32::MAX);
+        let unfinished = self.unfinished_of_worker(client).count();
+        let unfinished = u32::try_from(unfinished).unwrap_or(u32::MAX);
+        // The session of another queue may have been released first.
+        let sessions = self.names.clients_of_worker(client);
+        let earlier = sessions.into_iter().filter_map(|session| session.ended_by?.died_with());
+        let leases = earlier.fold(unfinished, u32::max);
         self.record_end(client, Cause::HolderDied { leases });
     }
 
@@ -88,7 +95,7 @@ impl ReceiptTable {
             return true;
         }
         self.end_isolations(now);
-        let isolation = self.isolated.get(client);
+        let isolation = self.isolated.get(&*worker_key(client));
         if offer.leases_max.is_none() && isolation.is_some_and(|it| now < it.reserved_until) {
             return false;
         }
@@ -98,11 +105,11 @@ impl ReceiptTable {
         let is_known_to_broker = |entry: &TrackedLease| {
             self.names.targets.get(entry.target).is_some_and(|it| *it.broker == *offer.broker)
         };
-        let fits = self.unfinished(client).count() + offer.messages <= max
-            || self.unfinished(client).all(is_known_to_broker);
+        let fits = self.unfinished_of_worker(client).count() + offer.messages <= max
+            || self.unfinished_of_worker(client).all(is_known_to_broker);
         if !fits && offer.leases_max.is_some() {
-            self.isolated.entry(client.into()).or_default().reserved_until =
-                now.saturating_add(self.policy.clear_invisible_ms).saturating_add(RESERVED_MS);
+            let visible_at = now.saturating_add(self.policy.clear_invisible_ms);
+            self.isolation_of(client).reserved_until = visible_at.saturating_add(RESERVED_MS);
         }
         fits
     }
@@ -110,7 +117,7 @@ impl ReceiptTable {
     /// Returns whether a client works on a suspect that limits its load.
     pub fn has_suspect(&mut self, now: i64, client: &str) -> bool {
         self.end_isolations(now);
-        self.isolated.get(client).is_some_and(|it| !it.limits.is_empty())
+        self.isolated.get(&*worker_key(client)).is_some_and(|it| !it.limits.is_empty())
     }
 
     /// Limits a client to `max` leases while it has one of these registered leases.
@@ -119,9 +126,13 @@ impl ReceiptTable {
             Some((self.id_of(self.find_delivery(holder, &lease.handle)?)?, max))
         };
         let limits: Vec<_> = received.iter().filter_map(limit).collect();
-        let isolation = self.isolated.entry(holder.client.into()).or_default();
+        let isolation = self.isolation_of(holder.client);
         isolation.limits.extend(limits);
         isolation.reserved_until = 0;
+    }
+
+    pub(super) fn isolation_of(&mut self, client: &str) -> &mut Isolation {
+        self.isolated.entry(Arc::from(worker_key(client))).or_default()
     }
 
     fn end_isolations(&mut self, now: i64) {
@@ -143,10 +154,17 @@ impl ReceiptTable {
         self.unfinished(client).filter_map(named).collect()
     }
 
-    /// Returns whether a client has more than one such message.
+    /// Returns whether a client has such a message, and its worker has more than one.
     #[must_use]
     pub fn has_several(&self, client: &str) -> bool {
-        self.unfinished(client).nth(1).is_some()
+        self.unfinished(client).next().is_some()
+            && self.unfinished_of_worker(client).nth(1).is_some()
+    }
+
+    /// Like [`Self::unfinished`], for all sessions of the client's worker.
+    fn unfinished_of_worker(&self, client: &str) -> impl Iterator<Item = &TrackedLease> {
+        let sessions = self.names.clients_of_worker(client);
+        sessions.into_iter().flat_map(move |session| self.unfinished(&session.id))
     }
 
     /// Returns the messages that a client has received, and neither acked nor nacked.

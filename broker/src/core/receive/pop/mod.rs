@@ -193,7 +193,7 @@ impl Poll for PopPoll<'_> {
         if pick.batch.is_left_to_others && scan.attempts == 0 {
             return Ok(Attempt::Again);
         }
-        if pick.is_backing_off {
+        if pick.is_backing_off || pick.is_worker_full {
             return Ok(self.stand_aside(BACKOFF_RECHECK_MS));
         }
         if resolved.group_topic.health.has_streaks()
