@@ -5,6 +5,7 @@ import ctypes
 import os
 import socket
 import subprocess
+import threading
 import time
 
 import waybill
@@ -13,6 +14,7 @@ videos = waybill.Queue("q", retries=0)
 mails = waybill.Queue("mails", retries=0)
 timed = waybill.Queue("timed", retries=0, job_timeout=3)
 kept = []
+has_bystander = threading.Event()
 
 if grace := os.environ.get("STOP_GRACE_S"):
     waybill._worker.STOP_GRACE_S = float(grace)
@@ -50,7 +52,7 @@ def take_lock_twice(library):
 
 
 def hang(job, how):
-    """Never returns, and reads no `job.stopping`."""
+    """Never returns."""
     helper = subprocess.Popen(["sleep", "600"]).pid if how == "gil and subprocess" else 0
     note(f"hung {os.getpid()} {helper}")
     for step in range(1000):
@@ -60,7 +62,7 @@ def hang(job, how):
         if how == "socket":
             near, _far = socket.socketpair()
             near.recv(1)
-        while how == "loop":
+        while how == "loop" or (how == "gil after its stop" and not job.stopping):
             time.sleep(0.01)
         take_lock_twice(ctypes.CDLL(None) if how == "native" else ctypes.PyDLL(None))
     finally:
@@ -68,6 +70,29 @@ def hang(job, how):
 
 
 hung, overdue = videos.job(hang), timed.job(hang)
+
+
+@timed.job
+def bystander(job):
+    """Is sound, but runs until its timeout."""
+    has_bystander.set()
+    while not job.stopping:
+        time.sleep(0.01)
+    raise TimeoutError
+
+
+@timed.job
+def hold_gil(job):
+    while not has_bystander.is_set():
+        time.sleep(0.01)
+    take_lock_twice(ctypes.PyDLL(None))
+
+
+@timed.job
+async def hold_loop(job):
+    while not has_bystander.is_set():
+        await asyncio.sleep(0.01)
+    time.sleep(600)
 
 
 @videos.job

@@ -235,6 +235,7 @@ def test_a_job_that_gets_stuck_twice_fails_and_its_slots_are_shown(stack, tmp_pa
         ("socket", 2, "all jobs of the worker are stuck"),
         ("native", 1, "all jobs of the worker are stuck"),
         ("gil", 1, "in take_lock_twice"),
+        ("gil after its stop", 1, "in take_lock_twice"),
     ],
 )
 def test_a_worker_with_only_stuck_jobs_exits_with_an_error(site, how, concurrency, text):
@@ -250,6 +251,29 @@ def test_a_worker_with_only_stuck_jobs_exits_with_an_error(site, how, concurrenc
 
     assert until("the worker exits", exit_code) in (1, signal.SIGXCPU)
     assert text in worker.stderr.read()
+
+
+@pytest.mark.parametrize("name", ["hold_gil", "hold_loop"])
+def test_among_several_jobs_only_the_one_that_blocks_the_worker_is_poison(stack, tmp_path, name):
+    site = Cluster(stack, tmp_path)
+    site.variables["STOP_GRACE_S"] = "0.1"
+    retries = "--retries 50 --retry-delay 1s --max-retry-delay 1s"
+    site.admin(f"queue create timed --job-timeout 3s {retries}")
+    queue = site.queue("timed")
+    culprit = queue.job(name=name)(lambda job: None).send()
+    bystander = queue.job(name="bystander")(lambda job: None).send()
+    line = "fleet:timed --concurrency 2 --stop-timeout 100ms"
+    workers = [site.command(line)]
+
+    def has_failed():
+        if workers[-1].poll() is not None:
+            workers.append(site.command(line))
+        return culprit.status().state == "failed"
+
+    until("a first worker exits", lambda: has_failed() or len(workers) > 1)
+    until("the blocking job fails", has_failed)
+    assert "poison job" in culprit.status().error
+    assert bystander.status().state != "failed"
 
 
 def test_a_blocked_worker_with_a_sound_job_lives(site):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from types import CoroutineType
@@ -11,6 +12,7 @@ from typing import Any, TypeVar
 from msgspec.json import decode
 
 from . import _depth, _hooks, _join, _saved_ends, _trace
+from ._board import HAS_LOOP, NO_THREAD
 from ._call import Definition
 from ._channel import Report
 from ._delivery import Delivery
@@ -68,6 +70,11 @@ class Attempt:
             self._cancellable.cancel()
         elif self._interruptible:
             self._interruptible.interrupt(self.job._stopping or "")
+
+    def show_if_running(self, running: asyncio.Task[Any] | None) -> None:
+        """Tells the keeper whether this job is the task that has the event loop."""
+        if task := self._cancellable:
+            self.delivery.show_thread(HAS_LOOP if task is running else NO_THREAD)
 
     async def run(self, registry: Registry, threads: Threads) -> Outcome | None:
         """Returns None for a job that the end of the session will release."""
@@ -148,6 +155,13 @@ class Attempt:
     def _begin_on_thread(self, function: Definition[Any], call: Callable[[], Any]) -> Rest:
         if self.job._stopping:
             raise Stopped(self.job._stopping)
+        self.delivery.show_thread(threading.get_native_id())
+        try:
+            return self._call_in_hooks(function, call)
+        finally:
+            self.delivery.show_thread(NO_THREAD)
+
+    def _call_in_hooks(self, function: Definition[Any], call: Callable[[], Any]) -> Rest:
         if not function._hooks.around_job:
             return self._call_and_dump(function, call)
         with contextlib.ExitStack() as stack:

@@ -76,7 +76,10 @@ def run_blocking(
         if has_signals:
             stack.callback(_signals.restore)
             interrupt = functools.partial(notify, worker.loop, worker.interrupt)
-            _signals.Signals(interrupt, signal_limit).install()
+            signals = _signals.Signals(interrupt, signal_limit)
+            if isinstance(worker, _worker.Worker):
+                signals.on_probe = worker.show_running_task
+            signals.install()
             if signal_limit < math.inf:
                 stack.enter_context(_signals.exit_on_request())
         if uses_caller:

@@ -16,9 +16,12 @@ import msgspec
 FREE, RUNNING, TOLD, STUCK = range(4)
 NO_NEWS, NEWS = range(2)
 CELL_BYTES = 4096
-# A cell begins with the key and the grace of its delivery, and then has a report's checksum and
-# length.
-JOB, HEAD = struct.Struct("Id"), struct.Struct("II")
+# A cell has the key and the grace of its delivery, the thread of its function, and then a report's
+# checksum and length.
+JOB, THREAD, HEAD = struct.Struct("Id"), struct.Struct("q"), struct.Struct("II")
+REPORT_START = JOB.size + THREAD.size
+# These stand for the thread of a `def`. An `async def` has the loop while it does not await.
+NO_THREAD, HAS_LOOP = 0, -1
 
 
 class Progress(msgspec.Struct):
@@ -72,11 +75,24 @@ class Board:
         if index < 0:
             return None
         JOB.pack_into(self._memory, self._start(index), key_of(session, delivery), grace_s)
+        self.set_thread(index, NO_THREAD)
         self._memory[index] = RUNNING
         return Cell(self, index, session)
 
     def mark(self, index: int, state: int) -> None:
         self._memory[index] = state
+
+    def set_thread(self, index: int, thread: int) -> None:
+        THREAD.pack_into(self._memory, self._start(index) + JOB.size, thread)
+
+    def threads(self) -> dict[int, int]:
+        """By the key of each job that is not stuck yet, returns the system's id of its thread."""
+        threads: dict[int, int] = {}
+        for index in [*self._find(RUNNING, 0), *self._find(TOLD, 0)]:
+            start = self._start(index)
+            key = JOB.unpack_from(self._memory, start)[0]
+            threads[key] = THREAD.unpack_from(self._memory, start + JOB.size)[0]
+        return threads
 
     def mark_stuck(self, cell: "Cell") -> None:
         """From now on the cell has the key of its session, whose stuck slots the keeper counts."""
@@ -95,8 +111,8 @@ class Board:
     def write(self, index: int, report: ProgressReport) -> None:
         text = msgspec.json.encode(report)
         record = HEAD.pack(zlib.crc32(text), len(text)) + text
-        start = self._start(index) + JOB.size
-        if JOB.size + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
+        start = self._start(index) + REPORT_START
+        if REPORT_START + len(record) <= CELL_BYTES:  # A text has at most 256 characters.
             self._memory[start : start + len(record)] = record
             self._memory[self.size + index] = NEWS
 
@@ -105,7 +121,7 @@ class Board:
         for index in self._find(NEWS, self.size):
             self._memory[self.size + index] = NO_NEWS
             start = self._start(index)
-            record = self._memory[start + JOB.size : start + CELL_BYTES]
+            record = self._memory[start + REPORT_START : start + CELL_BYTES]
             checksum, length = HEAD.unpack_from(record)
             text = record[HEAD.size : HEAD.size + length]
             if not text or zlib.crc32(text) != checksum:  # The job is writing at this moment.

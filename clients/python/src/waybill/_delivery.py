@@ -68,6 +68,11 @@ class Delivery:
             self._has_news = True
             notify(self.loop, self._start_reporter)
 
+    def show_thread(self, thread: int) -> None:
+        """Tells the keeper where the function runs, in case it blocks the worker."""
+        if cell := self.cell:
+            cell.board.set_thread(cell.index, thread)
+
     def end(self) -> None:
         self.is_over = True
         if self.cell and self._owns_cell:

@@ -16,8 +16,9 @@ from typing import Any
 
 import msgspec
 
-from ._board import RUNNING, Board, ProgressReport, key_of
+from ._board import RUNNING, TOLD, Board, ProgressReport, key_of
 from ._channel import AsyncChannel, Channel, QueueSpec
+from ._culprits import find_culprits
 from ._errors import Error, Rejected, is_queue_missing
 from ._keeper_wire import Event, KeeperOrder, SessionOrder
 from ._outcomes import STUCK
@@ -27,6 +28,8 @@ from ._wire import Fields
 
 RETRY_S, READY_S = 0.5, 3
 LOOK_EVERY_S, PROGRESS_INTERVAL_S = 0.05, 0.25
+# The time by which a worker may be late in calling a job stuck, after it has seen the job's stop.
+TOLD_SLACK_S = 10
 
 
 def main() -> None:
@@ -59,6 +62,8 @@ class Keeping:
         self._progress: dict[int, ProgressReport | None] = {}
         # By the key of a stopped delivery: the time of its first stop, and that stop.
         self._stops: dict[int, tuple[float, Event]] = {}
+        # By the key of a delivery: the time from which the worker is known to have seen its stop.
+        self._told_at: dict[int, float] = {}
 
     async def run(self) -> None:
         endpoints = {session.endpoint for session in self._order.sessions}
@@ -72,8 +77,7 @@ class Keeping:
         while True:
             is_busy = self._board is not None and self._look(self._board)
             if self._board and self._stops and self._is_worker_blocked(self._board):
-                await self._report_stuck()
-                self._end_worker()
+                await self._give_up(self._board)
             await asyncio.sleep(LOOK_EVERY_S if is_busy else PROGRESS_INTERVAL_S)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -154,29 +158,44 @@ class Keeping:
 
     def _is_worker_blocked(self, board: Board) -> bool:
         """Returns whether the worker has missed a stop for long, and has no sound job left."""
-        untold = board.graces(RUNNING)
-        self._stops = {key: stop for key, stop in self._stops.items() if key in untold}
-        latest = time.monotonic() - (self._order.blocked_s or 0)
-        is_overdue = all(
-            key in self._stops and self._stops[key][0] + grace_s < latest
-            for key, grace_s in untold.items()
-        )
-        # A worker that has seen all stops runs, and deals with its jobs itself.
-        return bool(untold) and is_overdue and self._has_stayed(board)
+        untold, told = board.graces(RUNNING), board.graces(TOLD)
+        now = time.monotonic()
+        self._stops = {
+            key: stop for key, stop in self._stops.items() if key in untold or key in told
+        }
+        self._told_at = {key: self._told_at.get(key, now) for key in told}
+        latest = now - (self._order.blocked_s or 0)
+        if untold:
+            is_overdue = all(
+                key in self._stops and self._stops[key][0] + grace_s < latest
+                for key, grace_s in untold.items()
+            )
+        else:
+            # A running worker would have called these stuck, so one has blocked it after its stop.
+            is_overdue = bool(told) and all(
+                self._told_at[key] + grace_s + TOLD_SLACK_S < latest
+                for key, grace_s in told.items()
+            )
+        return is_overdue and self._has_stayed(board)
 
     def _has_stayed(self, board: Board) -> bool:
         """After a pause of the whole machine, the worker has yet to read its events."""
-        before = board.graces(RUNNING)
+        before = jobs_by_state(board)
         time.sleep(1)
-        return before == board.graces(RUNNING)
+        return before == jobs_by_state(board)
 
-    async def _report_stuck(self) -> None:
-        """Among several jobs, the one that blocks is unknown, and the others are not to blame."""
-        if len(self._stops) == 1:
-            ((_, stop),) = self._stops.values()
+    async def _give_up(self, board: Board) -> None:
+        """Reports the jobs that block the worker, and ends it. The others are not to blame."""
+        before = jobs_by_state(board)
+        culprits = await find_culprits(self._order.parent, board)
+        if before != jobs_by_state(board):
+            return  # The worker runs again.
+        for key in self._stops.keys() & culprits:
+            _, stop = self._stops[key]
             channel = self._channels[stop.session]
             with contextlib.suppress(Error):
                 await channel.report("nack", stop.receipt_handle, stop.delivery, STUCK)
+        self._end_worker()
 
     def _end_worker(self) -> None:
         with contextlib.suppress(OSError):
@@ -191,6 +210,10 @@ class Keeping:
             if os.getppid() == self._order.parent:
                 os.kill(self._order.parent, number)
                 time.sleep(1)
+
+
+def jobs_by_state(board: Board) -> list[dict[int, float]]:
+    return [board.graces(RUNNING), board.graces(TOLD)]
 
 
 def alone(queue: QueueSpec, _is_blocking: bool) -> Channel:

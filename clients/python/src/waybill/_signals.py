@@ -27,6 +27,8 @@ class Signals:
         self._count, self._limit = 0, limit
         self._times: dict[int, float] = {}
         self.errand: Callable[[], None] | None = None
+        # The answer to a SIGURG without an errand, which comes from the keeper.
+        self.on_probe: Callable[[], None] | None = None
 
     def install(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -50,6 +52,8 @@ class Signals:
         elif errand := self.errand:
             self.errand = None
             errand()
+        elif self.on_probe:
+            self.on_probe()
 
     def _handle(self, number: int, _frame: object) -> None:
         if time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:

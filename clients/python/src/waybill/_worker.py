@@ -92,6 +92,12 @@ class Worker:
     def abort(self) -> None:
         self._has_ended.set()
 
+    def show_running_task(self) -> None:
+        """Answers the keeper, which asks who blocks the loop. This runs in a signal's handler."""
+        running = asyncio.current_task(self.loop)
+        for attempt in list(self._attempts.values()):
+            attempt.show_if_running(running)
+
     def _create_attempt(self, delivery: Delivery) -> Attempt:
         return Attempt(delivery)
 
