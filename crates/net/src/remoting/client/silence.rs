@@ -9,16 +9,14 @@ use std::time::Duration;
 pub(super) const TICK: Duration = Duration::from_secs(1);
 /// Silent ticks, with a new request outstanding, after which a probe is sent.
 const PROBE_AFTER: u32 = 2;
-/// Such ticks after which the connection is closed. This leaves time to renew a lease, which
-/// begins ten seconds before its deadline.
-const CLOSE_AFTER: u32 = 7;
 /// Silent ticks without a new request after which a probe is sent, so that the next request finds
 /// no dead connection. A long poll is silent by design, and thousands of idle pods have one.
 const PROBE_IDLE_AFTER: u32 = 4;
-/// The ticks that the probe of an unused connection gets for its response.
-const IDLE_PATIENCE: u32 = 5;
-/// The ticks that a probe gets beside a long poll, which must be repeated within ten seconds.
-const POLL_PATIENCE: u32 = 4;
+/// The ticks that a probe gets for its response, and so the pause of a server that is always borne.
+///
+/// A dead connection is closed within ten seconds, and within eight of a new request. That leaves
+/// time to renew a lease, which begins ten seconds before its deadline.
+const PATIENCE: u32 = 5;
 
 /// The action that a tick calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,23 +73,12 @@ impl Silence {
                 SilenceAction::Nothing
             };
         }
-        let Some(patience) = self.patience_of_due_probe() else { return SilenceAction::Nothing };
-        self.close_at = Some(self.ticks + patience);
-        SilenceAction::Probe
-    }
-
-    /// Returns the ticks that a probe gets for its response, if one is due.
-    fn patience_of_due_probe(&self) -> Option<u32> {
-        if self.has_new_request {
-            let patience = CLOSE_AFTER.saturating_sub(self.owed_ticks).max(POLL_PATIENCE);
-            if self.owed_ticks >= PROBE_AFTER { Some(patience) } else { None }
-        } else if self.ticks < PROBE_IDLE_AFTER {
-            None
-        } else if self.owed_ticks > 0 {
-            Some(POLL_PATIENCE)
-        } else {
-            Some(IDLE_PATIENCE)
+        let is_late = self.has_new_request && self.owed_ticks >= PROBE_AFTER;
+        if is_late || self.ticks >= PROBE_IDLE_AFTER {
+            self.close_at = Some(self.ticks + PATIENCE);
+            return SilenceAction::Probe;
         }
+        SilenceAction::Nothing
     }
 }
 
@@ -141,11 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_poll_fails_within_nine_seconds_of_the_last_data() {
-        let after_data = |later: [(u64, i32, usize); 8]| {
+    fn a_long_poll_fails_within_ten_seconds_of_the_last_data() {
+        let after_data = |later: [(u64, i32, usize); 9]| {
             steps([(0, 1, 1), (1, 1, 1)].into_iter().chain(later)).split_off(2)
         };
-        assert_eq!(after_data([(1, 1, 1); 8]), probed_and_closed(4, 8));
-        assert_eq!(after_data([(1, 2, 2); 8])[..7], probed_and_closed(2, 7), "beside a renewal");
+        assert_eq!(after_data([(1, 1, 1); 9]), probed_and_closed(4, 9));
+        assert_eq!(after_data([(1, 2, 2); 9])[..7], probed_and_closed(2, 7), "beside a renewal");
+        let mut late_request = [(1, 2, 2); 9];
+        late_request[..2].fill((1, 1, 1));
+        assert_eq!(after_data(late_request)[..8], probed_and_closed(3, 8), "five ticks, as always");
     }
 }
