@@ -243,6 +243,7 @@ impl Broker {
                 failure.absent().caused_by(Cause::UnknownName(None)).hint("waybill group list")
             }
             response::QUERY_NOT_FOUND => failure.absent(),
+            response::ILLEGAL_OPERATION => failure.caused_by(Cause::WrongState),
             response::REQUEST_CODE_NOT_SUPPORTED => {
                 failure.hint("a newer broker: this one does not support the request")
             }

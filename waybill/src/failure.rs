@@ -78,6 +78,8 @@ pub(crate) enum Cause {
     Forbidden,
     /// The topic does not accept this type of message.
     TypeConflict,
+    /// The subject's state rules the operation out, as the end of a job does its cancel.
+    WrongState,
 }
 
 /// Why a command failed.

@@ -9,7 +9,7 @@ use waybill_protocol::job::{JobName, JobStatus};
 use super::selection::{Selection, Tally};
 use crate::broker::Broker;
 use crate::commands::consent::Consent;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::Format;
 
 /// A consumer keeps a job in its buffer or at work, whatever becomes of the lease.
@@ -39,9 +39,22 @@ pub(super) async fn run(mut args: CancelArgs, format: Format) -> Result<(), Fail
     if args.consent.asks(format) {
         args.consent.ask(format, &format!("{}Cancel it?", args.preview().await?)).await?;
     }
-    let cancelled =
-        args.jobs.address.each(async |broker| args.cancel(broker, dry_run).await).await?;
+    let is_cluster = args.jobs.address.needs_one("--id").is_err();
+    let cancel = async || {
+        let on_one = async |broker: &Broker| args.cancel(broker, dry_run).await;
+        args.jobs.address.each(on_one).await
+    };
+    let cancelled = match cancel().await {
+        Err(failure) if is_cluster && may_have_moved(&failure) => cancel().await?,
+        result => result?,
+    };
     cancelled.print(format, &[], |answer| args.text(answer, dry_run))
+}
+
+/// A transfer between the answers of two brokers hides a job from both. To the old one, the job is
+/// unknown or finished.
+fn may_have_moved(failure: &Failure) -> bool {
+    failure.is_absence() || failure.is(&Cause::WrongState)
 }
 
 impl CancelArgs {
