@@ -235,7 +235,7 @@ def test_a_job_that_gets_stuck_twice_fails_and_its_slots_are_shown(stack, tmp_pa
         ("socket", 2, "all jobs of the worker are stuck"),
         ("native", 1, "all jobs of the worker are stuck"),
         ("gil", 1, "in take_lock_twice"),
-        ("gil after its stop", 1, "in take_lock_twice"),
+        pytest.param("gil after its stop", 1, "in take_lock_twice", marks=pytest.mark.soak),
     ],
 )
 def test_a_worker_with_only_stuck_jobs_exits_with_an_error(site, how, concurrency, text):
@@ -253,7 +253,7 @@ def test_a_worker_with_only_stuck_jobs_exits_with_an_error(site, how, concurrenc
     assert text in worker.stderr.read()
 
 
-@pytest.mark.parametrize("name", ["hold_gil", "hold_loop"])
+@pytest.mark.parametrize("name", ["hold_gil", pytest.param("hold_loop", marks=pytest.mark.soak)])
 def test_among_several_jobs_only_the_one_that_blocks_the_worker_is_poison(stack, tmp_path, name):
     site = Cluster(stack, tmp_path)
     site.variables["STOP_GRACE_S"] = "0.1"
