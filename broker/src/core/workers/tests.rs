@@ -16,6 +16,8 @@ use crate::rows::lease::LeaseRecord;
 use crate::rows::note::JobKey;
 use crate::rows::stranded::StrandedLease;
 
+mod walk;
+
 const GONE: i64 = 30_000;
 const NOBODY: [&str; 0] = [];
 
