@@ -14,8 +14,6 @@ use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, tenant_of};
 const RECOUNT_MS: i64 = 16_000;
 /// The fewest slots that `auto` gives.
 const AUTO_SLOTS_MIN: usize = 2;
-/// The longest `renewAheadTimeMillis` of a plan, and the time that a pop's response may take.
-const EXTENSION_AHEAD_MS: i64 = 15_000;
 
 /// The true times between which a lease may have been live.
 #[derive(Debug)]
@@ -61,15 +59,6 @@ impl Audit {
                 span.settled_by = Some(sidecar.to_owned());
             }
         }
-    }
-
-    /// Whether a lease of the consume timeout is near its first deadline, or a fault has moved it.
-    pub(super) fn may_need_extension(&self, location: &MessageLocation, pop_time: i64) -> bool {
-        let is_lease = |span: &&LeaseSpan| span.location == *location && span.pop_time == pop_time;
-        self.spans.iter().filter(is_lease).any(|span| {
-            self.now - span.began >= CONSUME_TIMEOUT_MS - EXTENSION_AHEAD_MS
-                || self.anything_failed(span.began)
-        })
     }
 
     /// Ends the spans of leases that are certainly over.

@@ -5,7 +5,7 @@ use waybill_protocol::message::{decode_batch, properties};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
-    BatchChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeRequestHeader, Command,
+    BatchChangeInvisibleTimeRequestHeader, CHANGED_BY, ChangeInvisibleTimeRequestHeader, Command,
     ConsumerSendMsgBackRequestHeader, HOLDER_DIED_WITH, HOLDER_WORKS_ON, JsonBody,
     PopMessageRequestHeader, SendMessageRequestHeader,
 };
@@ -132,6 +132,7 @@ pub(crate) fn changes(command: &Command) -> Vec<BatchChangeInvisibleEntry> {
         extra_info: header.extra_info,
         invisible_time: header.invisible_time,
         suspend: header.suspend == Some(true),
+        changed_by: command.ext.get(CHANGED_BY).map(str::to_owned),
         holder_died_with: command.ext.get(HOLDER_DIED_WITH).and_then(|text| text.parse().ok()),
         holder_works_on: command.ext.get(HOLDER_WORKS_ON).and_then(|text| text.parse().ok()),
         ..Default::default()

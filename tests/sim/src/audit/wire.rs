@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use waybill_protocol::internal::FOR_BUFFER;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
@@ -69,7 +70,7 @@ impl Audit {
                     if kept
                         && target.group == GROUPS[0]
                         && invisible >= LEAST_RENEWAL_MS
-                        && !self.may_need_extension(&target.location, target.pop_time)
+                        && change.changed_by.as_deref() != Some(FOR_BUFFER)
                     {
                         let location = &target.location;
                         self.violation(format!(
