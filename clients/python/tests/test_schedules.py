@@ -64,6 +64,14 @@ def test_a_step_after_the_last_day_keeps_its_days(site, day):
     assert until("it is stated", lambda: queue.schedules.get("report")).next == plain.next
 
 
+@pytest.mark.parametrize("weekday", ["SUN-SUN", "0-sun"])
+def test_a_range_from_sunday_to_sunday_is_one_day(site, weekday):
+    queue, _ = scheduled(site, f"0 0 * * {weekday}")
+    site.work(queue)
+    schedule = until("it is stated", lambda: queue.schedules.get("report"))
+    assert {time.isoweekday() for time in schedule.next} == {7}
+
+
 def test_any_process_manages_schedules_without_a_worker(site):
     echo = echo_on(queue := site.queue())
     schedules = queue.schedules

@@ -281,6 +281,17 @@ mod tests {
     }
 
     #[test]
+    fn a_range_from_sunday_to_sunday_is_one_day() {
+        let times = |weekday: &str| {
+            let calendar = Calendar::new(&format!("0 0 * * {weekday}"), "UTC").unwrap();
+            Vec::from_iter(calendar.times(0).take(8))
+        };
+        for weekday in ["SUN-SUN", "sun-sun", "SUN-SUN/2", "0-0", "SUN-0"] {
+            assert_eq!(times(weekday), times("0"), "{weekday}");
+        }
+    }
+
+    #[test]
     fn the_forms_of_typescript_keep_their_days() {
         let start_ms = read_time("2027-04-28T12:00:00Z").unwrap();
         for (cron, zone, expected) in [

@@ -37,6 +37,11 @@ def check_cron(cron: str) -> None:
         raise ValueError(f"invalid cron expression {cron!r}: it never fires")
 
 
+def server_form(cron: str) -> str:
+    """Keeps `0-SUN` at Sunday alone. The server would read that `SUN` as 7, and run every day."""
+    return re.sub(r"\b(0+)-SUN", r"\1-0", cron, flags=re.IGNORECASE)
+
+
 def values_of(term: str, low: int, high: int) -> range | None:
     if not (match := TERM.fullmatch(term)):
         return None

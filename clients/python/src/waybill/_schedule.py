@@ -14,6 +14,7 @@ import msgspec
 from . import _manage
 from ._call import Call, check_call
 from ._channel import Channel
+from ._cron import server_form
 from ._errors import Error, Rejected, is_invalid, is_queue_missing
 from ._transport import block
 from ._wire import Fields, log, present
@@ -88,6 +89,7 @@ def settings_of(
         raise ValueError("a schedule gives each job an id; leave out the option id")
     if len(cron.split()) != 5:
         raise ValueError(f"{cron!r} needs five fields: minute, hour, day, month, weekday")
+    cron = server_form(cron)
     return {"cron": cron, "timezone": zone, "overlap": overlap, "missed": missed, "job": job}
 
 
