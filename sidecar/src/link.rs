@@ -22,14 +22,34 @@ const OPEN: u8 = 0;
 const CLOSED_BY_PEER: u8 = 1;
 const CLOSED_LOCALLY: u8 = 2;
 
+/// The two addresses of a TCP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ends {
+    client: SocketAddr,
+    server: SocketAddr,
+}
+
+impl Ends {
+    pub(crate) fn new(client: SocketAddr, server: SocketAddr) -> Self {
+        // A listener for both versions of IP sees IPv4 addresses as IPv6 ones.
+        let canonical = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
+        Self { client: canonical(client), server: canonical(server) }
+    }
+
+    /// Reads what a worker states. Other text, such as the path of a socket, proves nothing.
+    pub(crate) fn stated(local: Option<&str>, remote: Option<&str>) -> Option<Self> {
+        Some(Self::new(local?.parse().ok()?, remote?.parse().ok()?))
+    }
+}
+
 /// The state of a connection, which outlives the connection.
 #[derive(Debug, Default)]
 pub struct Link {
     state: AtomicU8,
     /// The client's address.
     pub(crate) peer: Option<SocketAddr>,
-    /// The address of the socket, whatever a PROXY header claims.
-    socket: Option<SocketAddr>,
+    /// The addresses of the socket, whatever a PROXY header claims.
+    ends: Option<Ends>,
     /// Whether the connection ended with the peer's FIN, or else with an error.
     has_fin: OnceLock<bool>,
     pub(crate) share: ConnectionShare,
@@ -57,9 +77,16 @@ pub enum LinkState {
 }
 
 impl Link {
-    pub(crate) fn new(peer: SocketAddr, socket: SocketAddr, bytes: usize) -> Self {
+    /// `socket` is the far end of the socket, and `own` the near one.
+    pub(crate) fn new(
+        peer: SocketAddr,
+        socket: SocketAddr,
+        own: Option<SocketAddr>,
+        bytes: usize,
+    ) -> Self {
         let origin = Origin::new(socket.ip());
-        Self { peer: Some(peer), socket: Some(socket), origin, bytes, ..Self::default() }
+        let ends = own.map(|own| Ends::new(socket, own));
+        Self { peer: Some(peer), ends, origin, bytes, ..Self::default() }
     }
 
     /// Charges the connection to a user, with `buffer_bytes` more than its usual memory.
@@ -117,20 +144,15 @@ impl Link {
         }
     }
 
-    /// Returns whether the process that has stated `local_address` as its own is certainly dead.
+    /// Returns whether the process that has `stated` the ends of its connection is certainly dead.
     ///
     /// Such a worker resets a connection that it gives up, so only its kernel sends a FIN. A proxy
-    /// sends one too when it restarts, and a transparent one does so from the worker's own address
-    /// and port. Only on loopback can it not: there one kernel has both ends, and gives each pair
-    /// of addresses to a single socket. A reset may come from a firewall.
-    pub(crate) fn has_died(&self, local_address: Option<SocketAddr>) -> bool {
-        // A listener for both versions of IP sees IPv4 addresses as IPv6 ones.
-        let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-        let is_own_socket = |own: SocketAddr| {
-            own.ip().to_canonical().is_loopback()
-                && Some(canonical(own)) == self.socket.map(canonical)
-        };
-        self.has_fin.get() == Some(&true) && local_address.is_some_and(is_own_socket)
+    /// sends one too when it restarts. It may get the worker's port by chance, and a transparent
+    /// one keeps both ends. Only on loopback can it not: there one kernel has both ends, and gives
+    /// each pair of addresses to a single socket. A reset may come from a firewall.
+    pub(crate) fn has_died(&self, stated: Option<Ends>) -> bool {
+        let is_direct = |ends: Ends| ends.client.ip().is_loopback() && Some(ends) == self.ends;
+        self.has_fin.get() == Some(&true) && stated.is_some_and(is_direct)
     }
 
     /// Records that the client closed the connection.
@@ -166,13 +188,15 @@ mod tests {
     fn only_a_fin_from_the_stated_socket_is_a_death() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
         let own = address("127.0.0.1:4000");
+        let server = address("127.0.0.1:8081");
+        let stated = Some(Ends::new(own, server));
         let has_died = |socket: &str, error: Option<io::ErrorKind>| {
-            let link = Link::new(own, address(socket), 0);
-            assert!(!link.has_died(Some(own)));
+            let link = Link::new(own, address(socket), Some(server), 0);
+            assert!(!link.has_died(stated));
             error.inspect(|kind| link.failed(&(*kind).into()));
             link.mark_closed_by_peer();
             assert!(!link.has_died(None));
-            link.has_died(Some(own))
+            link.has_died(stated)
         };
         assert!(has_died("127.0.0.1:4000", None));
         assert!(has_died("[::ffff:127.0.0.1]:4000", Some(io::ErrorKind::UnexpectedEof)));
@@ -187,10 +211,24 @@ mod tests {
             [("10.0.0.7:4000", false), ("[fd00::7]:4000", false), ("[::1]:4000", true)]
         {
             let own = text.parse::<SocketAddr>().unwrap();
-            let link = Link::new(own, own, 0);
+            let server = SocketAddr::new(own.ip(), 8081);
+            let link = Link::new(own, own, Some(server), 0);
             link.mark_closed_by_peer();
-            assert_eq!(link.has_died(Some(own)), is_death, "{text}");
+            assert_eq!(link.has_died(Some(Ends::new(own, server))), is_death, "{text}");
         }
+    }
+
+    #[test]
+    fn a_local_proxy_may_get_the_port_of_the_worker() {
+        let own = "127.0.0.1:4000";
+        let client = own.parse::<SocketAddr>().unwrap();
+        let link = Link::new(client, client, "127.0.0.1:8081".parse().ok(), 0);
+        link.mark_closed_by_peer();
+        let has_died = |remote: Option<&str>| link.has_died(Ends::stated(Some(own), remote));
+        assert!(has_died(Some("127.0.0.1:8081")));
+        assert!(!has_died(Some("127.0.0.1:80")), "the worker has connected to the proxy");
+        assert!(!has_died(Some("/run/proxy.sock")));
+        assert!(!has_died(None));
     }
 
     #[test]

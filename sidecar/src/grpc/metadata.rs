@@ -1,7 +1,6 @@
 //! Reads the caller's details from call metadata.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use hyper::HeaderMap;
 
 use super::convert::BodyDigest;
 use crate::access::CallerIdentity;
-use crate::link::Link;
+use crate::link::{Ends, Link};
 use crate::messaging::{Caller, Messaging, Problem};
 use crate::slots::{Intake, stated};
 
@@ -40,7 +39,7 @@ pub(super) struct GrpcCaller {
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
     /// See [`stated::LOCAL_ADDRESS`].
-    pub(super) local_address: Option<SocketAddr>,
+    pub(super) ends: Option<Ends>,
 }
 
 impl std::ops::Deref for GrpcCaller {
@@ -62,6 +61,7 @@ struct Headers<'a> {
     namespace: Option<Cow<'a, str>>,
     timeout: Option<Cow<'a, str>>,
     local_address: Option<Cow<'a, str>>,
+    remote_address: Option<Cow<'a, str>>,
 }
 
 impl<'a> Headers<'a> {
@@ -78,6 +78,7 @@ impl<'a> Headers<'a> {
                 "x-mq-namespace" => &mut headers.namespace,
                 "grpc-timeout" => &mut headers.timeout,
                 stated::LOCAL_ADDRESS => &mut headers.local_address,
+                stated::REMOTE_ADDRESS => &mut headers.remote_address,
                 _ => continue,
             };
             // Skipping a garbled namespace would let the call out of it.
@@ -128,7 +129,7 @@ impl GrpcCaller {
             digest: BodyDigest::for_language(language),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
-            local_address: headers.local_address.as_deref().and_then(|text| text.parse().ok()),
+            ends: Ends::stated(headers.local_address.as_deref(), headers.remote_address.as_deref()),
         })
     }
 

@@ -18,6 +18,7 @@ use super::routes::decode;
 use super::session_queues::{resolve, session_name};
 use super::sse::{self, encode};
 use super::wire::OpenSession;
+use crate::link::Ends;
 use crate::messaging::{SessionEvent, SessionQueue, SessionStream, StreamTerms, delivery_name};
 
 const FOR_MS_DEFAULT: u64 = 30_000;
@@ -42,13 +43,13 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
         for_ms,
         ping_ms,
         local_address,
+        remote_address,
     } = parse(&call.body)?;
     let for_ms = for_ms.unwrap_or(FOR_MS_DEFAULT);
     let terms = StreamTerms {
         length: duration("forMs", for_ms)?,
         after_ping: ping_ms.map(|ms| duration("pingMs", ms)).transpose()?,
-        // Any other text, such as the path of a socket to a proxy, matches no peer either.
-        local_address: local_address.and_then(|text| text.parse().ok()),
+        ends: Ends::stated(local_address.as_deref(), remote_address.as_deref()),
     };
     if concurrency == Some(0) {
         return Err(Failure::invalid("concurrency must be 1 or more"));

@@ -44,7 +44,8 @@ impl ClientIo {
             false => limits::HTTP1_CONNECTION_BYTES,
         };
         let bytes = bytes + if socket.is_tls() { limits::TLS_BYTES } else { 0 };
-        let link = Arc::new(Link::new(peer, socket.peer_address()?.unwrap_or(peer), bytes));
+        let far_end = socket.peer_address()?.unwrap_or(peer);
+        let link = Arc::new(Link::new(peer, far_end, socket.local_address()?, bytes));
         Ok(Self { socket, opening, link, slot })
     }
 

@@ -23,6 +23,9 @@ pub const POD_DELETED: &str = "waybill-pod-deleted";
 /// reset a connection that it gives up, so that a plain close proves its death.
 pub const LOCAL_ADDRESS: &str = "x-waybill-local-address";
 
+/// The header with the other end of that socket's connection, without which a close proves nothing.
+pub const REMOTE_ADDRESS: &str = "x-waybill-remote-address";
+
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
 #[must_use]
 pub fn platform(concurrency: u16) -> String {

@@ -26,8 +26,9 @@ def test_the_history_names_the_exit_of_a_dead_workers_container(cluster, retries
     queue = Queue(cluster, "q", group=f"--results on --retry-max-times {retries}")
     name = queue.send()
     with queue.sidecar.begin("POST /v1/groups/q/sessions HTTP/1.1\r\n") as stream:
-        host, port = stream.getsockname()
-        body = json.dumps({"session": "pod@1", "localAddress": f"{host}:{port}"})
+        local = "{}:{}".format(*stream.getsockname())
+        remote = "{}:{}".format(*stream.getpeername())
+        body = json.dumps({"session": "pod@1", "localAddress": local, "remoteAddress": remote})
         stream.sendall(f"Content-Length: {len(body)}\r\n\r\n{body}".encode())
         assert stream.recv(999).startswith(b"HTTP/1.1 200")
         queue.receive(session="pod@1")

@@ -21,6 +21,7 @@ class Stream:
         if fields.get("localAddress") is True:
             self.connection.connect()
             fields["localAddress"] = "{}:{}".format(*self.connection.sock.getsockname())
+            fields["remoteAddress"] = "{}:{}".format(*self.connection.sock.getpeername())
         body = json.dumps({"session": session, "forMs": 120_000} | fields)
         self.connection.request("POST", f"/v1/groups/{group}/sessions", body)
         self.answer = self.connection.getresponse()

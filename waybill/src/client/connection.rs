@@ -15,7 +15,6 @@ use tokio::sync::Mutex;
 use tonic::Status;
 use waybill_sidecar::grpc::framing::{self, Decoder};
 use waybill_sidecar::serve::after_others;
-use waybill_sidecar::slots::stated;
 
 use super::socket::{self, Farewell};
 use super::{CALL_TIMEOUT, CallError};
@@ -46,8 +45,8 @@ pub(super) struct Connection {
 
 struct OpenSocket {
     sender: SendRequest<Bytes>,
-    /// The value of [`stated::LOCAL_ADDRESS`].
-    local_address: Option<HeaderValue>,
+    /// The headers that state the ends of the connection, if any.
+    ends: HeaderMap,
 }
 
 /// Whether a call's first request is also its last.
@@ -181,8 +180,8 @@ impl Connection {
                 shared.sender.clone()
             }
         };
-        if let Some(address) = &shared.local_address {
-            request.headers_mut().insert(stated::LOCAL_ADDRESS, address.clone());
+        for (name, address) in &shared.ends {
+            request.headers_mut().insert(name, address.clone());
         }
         Ok(sender.send_request(request, false)?)
     }
@@ -231,7 +230,7 @@ impl Responses {
 
 async fn connect(authority: &Authority, farewell: Farewell) -> Result<OpenSocket, CallError> {
     let connecting = socket::connect(authority.as_str(), farewell);
-    let (socket, address) = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+    let (socket, ends) = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .map_err(|_late| CallError::unavailable("the connection timed out"))?
         .map_err(CallError::unavailable)?;
@@ -246,8 +245,7 @@ async fn connect(authority: &Authority, farewell: Farewell) -> Result<OpenSocket
         .await?;
     // It ends with its last call and sender, which also report its errors.
     tokio::spawn(after_others(connection));
-    let local_address = address.and_then(|address| address.to_string().try_into().ok());
-    Ok(OpenSocket { sender, local_address })
+    Ok(OpenSocket { sender, ends })
 }
 
 /// Returns whether headers or trailers have a status, and fails if that is an error.

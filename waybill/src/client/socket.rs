@@ -4,16 +4,16 @@
 //! generator half of its time, and wake the server for each message.
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use http::Version;
+use http::{HeaderMap, HeaderValue, Version};
 use socket2::{SockRef, Socket};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, Join};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 use waybill_net::tls::{Connector, ReadHalf, Stream};
+use waybill_sidecar::slots::stated;
 
 use crate::profile;
 
@@ -55,20 +55,27 @@ async fn secure(socket: TcpStream, endpoint: &str, version: Version) -> io::Resu
     }
 }
 
-/// Like [`open`], for HTTP/2 and with shared writes. With a reset, also returns the own address.
+/// Like [`open`], for HTTP/2 and with shared writes. With a reset, also returns the headers that
+/// state the ends of the connection.
 pub(super) async fn connect(
     endpoint: &str,
     farewell: Farewell,
-) -> io::Result<(SharedWrites, Option<SocketAddr>)> {
+) -> io::Result<(SharedWrites, HeaderMap)> {
     let socket = TcpStream::connect(endpoint).await?;
     // After a failure the pipe is closed, so the next write fails too.
     let (inlet, outlet) = tokio::io::duplex(PENDING_BYTES);
     if farewell == Farewell::Close {
         let (reader, writer) = secure(socket, endpoint, Version::HTTP_2).await?.into_split();
         tokio::spawn(forward(outlet, writer));
-        return Ok((tokio::io::join(Either::Left(reader), inlet), None));
+        return Ok((tokio::io::join(Either::Left(reader), inlet), HeaderMap::new()));
     }
-    let address = socket.local_addr()?;
+    let mut ends = HeaderMap::new();
+    for (name, address) in [
+        (stated::LOCAL_ADDRESS, socket.local_addr()?),
+        (stated::REMOTE_ADDRESS, socket.peer_addr()?),
+    ] {
+        ends.insert(name, HeaderValue::try_from(address.to_string()).map_err(io::Error::other)?);
+    }
     let reset = ResetOnDrop(SockRef::from(&socket).try_clone()?);
     // The write half of `into_split` would send a FIN when it is dropped.
     let (reader, writer) = tokio::io::split(secure(socket, endpoint, Version::HTTP_2).await?);
@@ -76,7 +83,7 @@ pub(super) async fn connect(
         let _reset = reset;
         forward(outlet, writer).await
     });
-    Ok((tokio::io::join(Either::Right(reader), inlet), Some(address)))
+    Ok((tokio::io::join(Either::Right(reader), inlet), ends))
 }
 
 async fn forward(mut pipe: DuplexStream, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {

@@ -28,17 +28,18 @@ class SharedSockets:
         self._lock = threading.Lock()
 
     @contextlib.contextmanager
-    def share(self, own: socket.socket) -> Iterator[str | None]:
-        """Shares a socket until the exit. Yields its address, or None if it cannot be shared."""
-        address = None
+    def share(self, own: socket.socket) -> Iterator[dict[str, str]]:
+        """Shares a socket until the exit. Yields its ends as fields, unless sharing fails."""
+        ends: dict[str, str] = {}
         with contextlib.suppress(OSError):
-            host, port, *_ = own.getsockname()
+            local = address_text(*own.getsockname()[:2])
+            remote = address_text(*own.getpeername()[:2])
             self._send([*self._sockets, own])
-            address = f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"
+            ends = {"localAddress": local, "remoteAddress": remote}
         try:
-            yield address
+            yield ends
         finally:
-            if address:
+            if ends:
                 self._sockets.remove(own)
                 with contextlib.suppress(OSError):
                     self._send(self._sockets)
@@ -89,3 +90,7 @@ def take(outlet: socket.socket, resets: bool = False) -> bool:
 def reset_at_close(own: socket.socket) -> None:
     with contextlib.suppress(OSError):
         own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+def address_text(host: str, port: int) -> str:
+    return f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"

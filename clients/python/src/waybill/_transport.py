@@ -117,8 +117,8 @@ class Transport:
         except OSError as error:
             connection.close()
             raise self._broken(error) from error
-        with own, shared.share(own) as address:
-            body = msgspec.json.encode(fields | {"localAddress": address})
+        with own, shared.share(own) as ends:
+            body = msgspec.json.encode(fields | ends)
             try:
                 async for event in self.events("POST", path, body, connection):
                     yield event

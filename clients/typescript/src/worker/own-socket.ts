@@ -1,16 +1,16 @@
 // In the keeper's thread: a connection whose plain close tells the server of the worker's death.
 import { once } from "node:events";
-import { connect, isIP, type Socket } from "node:net";
+import { connect, isIP } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { OwnSocket, Target } from "../events.js";
 
 const CONNECT_MS = 35_000;
 
-/** Connects, and returns the socket with the address of its own end. */
+/** Connects, and returns the socket with the addresses of both its ends. */
 export async function openSocket(
   { origin, ca }: Target,
   signal: AbortSignal,
-): Promise<OwnSocket & { localAddress: string }> {
+): Promise<OwnSocket & { ends: { localAddress: string; remoteAddress: string } }> {
   const url = new URL(origin);
   const hasTls = url.protocol === "https:";
   const host = url.hostname.replace(/^\[|\]$/g, "");
@@ -28,13 +28,16 @@ export async function openSocket(
   tcp.on("error", () => undefined);
   const servername = isIP(host) ? undefined : host;
   return {
-    localAddress: addressOf(tcp),
+    ends: {
+      localAddress: addressOf(tcp.localAddress, tcp.localPort),
+      remoteAddress: addressOf(tcp.remoteAddress, tcp.remotePort),
+    },
     socket: hasTls ? connectTls({ socket: tcp, host, servername, ca }) : tcp,
     reset: () => void (tcp.destroyed || tcp.resetAndDestroy()),
   };
 }
 
-function addressOf({ localAddress = "", localPort }: Socket): string {
-  const host = localAddress.replace(/%.*/, "");
-  return host.includes(":") ? `[${host}]:${localPort}` : `${host}:${localPort}`;
+function addressOf(address: string | undefined, port: number | undefined): string {
+  const host = (address ?? "").replace(/%.*/, "");
+  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
 }

@@ -21,7 +21,7 @@ export async function holdStreams(
       const own = await openSocket(target, signal).catch((error: unknown) => {
         throw unreachable(target.origin, error);
       });
-      const options = { body: { ...body, localAddress: own.localAddress }, signal, own };
+      const options = { body: { ...body, ...own.ends }, signal, own };
       for await (const event of readEvents<StreamEvent>(target, path, options)) {
         if (event.event === "ready") onReady();
         if (event.event === "ping") onPing();

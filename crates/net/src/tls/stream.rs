@@ -58,6 +58,18 @@ impl Stream {
         }
     }
 
+    /// Returns the address of this end, unless the stream is in memory.
+    ///
+    /// # Errors
+    /// The connection has broken.
+    pub fn local_address(&self) -> io::Result<Option<SocketAddr>> {
+        match self {
+            Self::Plain(socket) => socket.local_addr().map(Some),
+            Self::Tls(stream) => stream.get_ref().0.local_addr().map(Some),
+            Self::Memory(_) => Ok(None),
+        }
+    }
+
     /// Splits the stream for a reader task and a writer task.
     #[must_use]
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {

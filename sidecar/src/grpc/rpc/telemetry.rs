@@ -106,7 +106,7 @@ impl TelemetrySession {
             }
         }
         self.context.sessions.stream_closed(&self.caller.client_id, self.stream);
-        if self.caller.link.has_died(self.caller.local_address) {
+        if self.caller.link.has_died(self.caller.ends) {
             self.context.sessions.record_death(&self.caller.client_id);
         }
     }

@@ -33,10 +33,13 @@ pub struct OpenSession {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 3_600_000), extend("format" = "int64"))]
     pub ping_ms: Option<u64>,
-    /// IP:PORT of the worker's own end of this connection. A plain close from there then counts as
-    /// the worker's death, so a living worker must reset a stream that it gives up.
+    /// IP:PORT of the worker's own end of this connection. With `remoteAddress`, a plain close can
+    /// count as the worker's death, so a living worker must reset a stream that it gives up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local_address: Option<String>,
+    /// IP:PORT of the other end of this connection, as the worker's socket has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote_address: Option<String>,
 }
 
 /// A request for the jobs of any of a session's queues. A response has those of one queue.

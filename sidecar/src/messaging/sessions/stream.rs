@@ -1,7 +1,6 @@
 //! One stream of a session. Its events are states, so each new stream repeats them.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use super::followed::{Session, SessionNews};
 use crate::access::CallerIdentity;
 use crate::backend::BackendError;
 use crate::limits;
-use crate::link::Link;
+use crate::link::{Ends, Link};
 use crate::messaging::{Caller, Messaging, Problem, permissions};
 
 /// The end of a pod is announced again if it moves by more than this.
@@ -40,7 +39,7 @@ pub(crate) struct StreamTerms {
     /// streams of all idle workers would cost much, and protect no job.
     pub(crate) after_ping: Option<Duration>,
     /// See [`Link::has_died`].
-    pub(crate) local_address: Option<SocketAddr>,
+    pub(crate) ends: Option<Ends>,
 }
 
 /// Names a delivery. Unlike its handle, the name never changes.
@@ -201,7 +200,7 @@ impl Drop for SessionStream {
         let is_counted = self.news.borrow().closes == self.closes;
         if is_counted {
             self.core.sessions.close_stream(&self.session.client);
-            if self.link.has_died(self.terms.local_address) {
+            if self.link.has_died(self.terms.ends) {
                 tokio::spawn(report_death(Arc::clone(&self.core), Arc::clone(&self.session)));
             }
         }
