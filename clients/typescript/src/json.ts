@@ -112,7 +112,11 @@ function withExactIntegers(text: string): unknown {
 function hasUnsafeNumber(value: unknown): boolean {
   if (typeof value === "number") return Math.abs(value) > Number.MAX_SAFE_INTEGER;
   if (typeof value !== "object" || value === null) return false;
-  return (Array.isArray(value) ? value : Object.values(value)).some(hasUnsafeNumber);
+  if (Array.isArray(value)) return value.some(hasUnsafeNumber);
+  for (const key in value) {
+    if (hasUnsafeNumber((value as Record<string, unknown>)[key])) return true;
+  }
+  return false;
 }
 
 /** JavaScript itself writes 2 ** 60 as 1152921504606847000, which stays a number. */

@@ -78,16 +78,21 @@ export interface SendOptions extends JobSettings {
   transaction?: Transaction | undefined;
 }
 
-/** The fields that all messages of a function have. */
-export type Template = Pick<wire.Message, "tag" | keyof JobSettings>;
+type Settings = Pick<wire.Message, keyof JobSettings>;
+
+/** What all messages of a function have. */
+export interface Template {
+  tag: string;
+  settings?: Settings;
+}
 
 export function templateOf(naming: Naming): Template {
   if (typeof naming !== "object") return { tag: checkName(naming) };
   checkOptions(naming, ["name", ...JOB_SETTINGS]);
-  return { tag: checkName(naming.name), ...settingsOf(naming, {}) };
+  return { tag: checkName(naming.name), settings: settingsOf(naming) };
 }
 
-function settingsOf(own: JobSettings, usual: JobSettings): Omit<Template, "tag"> {
+function settingsOf(own: JobSettings, usual: JobSettings = {}): Settings {
   return {
     retries: finite("retries", own.retries) ?? usual.retries,
     retryDelayMs: milliseconds("retryDelayMs", own.retryDelayMs) ?? usual.retryDelayMs,
@@ -107,22 +112,25 @@ export function finite<Value>(name: string, value: Value): Value {
 export function newMessage(
   template: Template,
   args: unknown,
-  options: SendOptions = {},
+  options: SendOptions | undefined,
   onChange?: OnChange,
 ): wire.Message {
+  const { tag, settings } = template;
+  // Most sends have no options, and each absent field would still cost time in JSON.
+  if (options === undefined) {
+    const message = { tag, body: bodyOf(tag, args, onChange), messageId: randomId() };
+    return settings ? { ...message, ...settings } : message;
+  }
   checkOptions(options, SEND_OPTIONS);
-  const { tag } = template;
   const { id, priority, tenant, delayMs, runAt, expireAfterMs, expireAt, uniqueKey, orderKey } =
     options;
   // The server would take it as the most urgent, while other queues mean the opposite by it.
   if (priority !== undefined && priority > PRIORITY_MAX) {
     throw new RangeError(`priority must be from 0 to ${PRIORITY_MAX}, and higher ones go first`);
   }
-  const body = encode(args, onChange) ?? "{}";
-  if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
   return {
     tag,
-    body,
+    body: bodyOf(tag, args, onChange),
     messageId: id === undefined ? randomId() : checkId(id),
     once: id === undefined ? undefined : true,
     uniqueKey,
@@ -135,8 +143,14 @@ export function newMessage(
     expireAfterMs: milliseconds("expireAfterMs", expireAfterMs),
     expireAt: timeOf("expireAt", expireAt),
     properties: options.metadata === undefined ? undefined : toProperties(options.metadata),
-    ...settingsOf(options, template),
+    ...settingsOf(options, settings),
   };
+}
+
+function bodyOf(tag: string, args: unknown, onChange?: OnChange): string {
+  const body = encode(args, onChange) ?? "{}";
+  if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
+  return body;
 }
 
 export function checkCall(call: unknown): void {

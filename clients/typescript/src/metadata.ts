@@ -25,5 +25,5 @@ export function fromProperties(properties: wire.Properties = {}): Metadata {
   for (const name in properties) {
     if (name.startsWith(PREFIX)) entries.push([name.slice(PREFIX.length), properties[name]]);
   }
-  return Object.fromEntries(entries) as Metadata;
+  return entries.length === 0 ? {} : (Object.fromEntries(entries) as Metadata);
 }

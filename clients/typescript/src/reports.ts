@@ -31,7 +31,7 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
     });
   const byBroker = new Map<string, Batchers>();
   return ({ delivery = "" }) => {
-    const broker = delivery.split(":").slice(0, -3).join(":");
+    const broker = withoutNumbers(delivery);
     const batchers = byBroker.get(broker) ?? {
       ack: batcher("/leases/ack", OUTCOME_PATIENCE_MS),
       nack: batcher("/leases/nack", OUTCOME_PATIENCE_MS),
@@ -40,6 +40,13 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
     byBroker.set(broker, batchers);
     return batchers;
   };
+}
+
+/** Cuts the queue, the offset and the time from a delivery's name. Each job pays for it twice. */
+function withoutNumbers(delivery: string): string {
+  let end = delivery.length;
+  for (let cuts = 0; cuts < 3; cuts++) end = delivery.lastIndexOf(":", end - 1);
+  return delivery.slice(0, Math.max(end, 0));
 }
 
 function readFailure(failure: wire.Failure): Stop | Error {
