@@ -224,6 +224,7 @@ fn pops(ledger: &mut Ledger) -> Vec<DeliveryRef> {
         terms: LeaseTerms { invisible_ms: INVISIBLE_MS, holder: 1, ..LeaseTerms::default() },
         holder_outside: HolderLoad::ANY,
         precedence: Precedence::default(),
+        has_waited: false,
     };
     let allowance = Facts::default().into();
     for _ in 0..CALLS / POP {

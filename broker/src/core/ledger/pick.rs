@@ -190,10 +190,13 @@ impl Ledger {
     }
 
     /// Returns the rows that an earlier try of this receive leased, if its response was lost.
+    ///
+    /// A try whose caller has hung up goes on waiting here. When it wakes, leases with its id belong
+    /// to the later try, whose worker runs them. Taking those would get them released.
     fn lost_in_transit(&self, now_ms: i64, request: &PickRequest) -> Vec<MessageRef> {
         let terms = &request.terms;
         let mut rows = Vec::new();
-        if terms.attempt == 0 || terms.holder == 0 {
+        if terms.attempt == 0 || terms.holder == 0 || request.has_waited {
             return rows;
         }
         for (id, queue) in self.range(request.queues.clone()) {

@@ -40,6 +40,8 @@ pub struct PickRequest {
     pub holder_outside: HolderLoad,
     /// The order among levels and keys.
     pub precedence: Precedence,
+    /// Whether the poll has waited since it arrived, and so repeats no earlier response.
+    pub has_waited: bool,
 }
 
 /// Orders the messages of a pick. The default suits a topic without levels on one broker.

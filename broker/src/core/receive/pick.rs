@@ -39,6 +39,8 @@ pub(in crate::core) struct Demand<'a> {
     /// The holder is filled in here.
     pub(in crate::core) terms: LeaseTerms,
     pub(in crate::core) precedence: Precedence,
+    /// See [`PickRequest::has_waited`].
+    pub(in crate::core) has_waited: bool,
     /// The epoch in which the sidecar has counted the client's leases.
     pub(in crate::core) slot_epoch: Option<u64>,
     /// Whether to read all lite topics, and not only those that the client subscribes to.
@@ -57,6 +59,7 @@ impl Demand<'_> {
             bytes_max: 0,
             terms: LeaseTerms::default(),
             precedence: Precedence::default(),
+            has_waited: false,
             slot_epoch: None,
             reads_all_lite: false,
             arms_timer: false,
@@ -260,6 +263,7 @@ impl Receiver {
             terms: demand.terms,
             holder_outside: HolderLoad::ANY,
             precedence: demand.precedence,
+            has_waited: demand.has_waited,
         }
     }
 

@@ -42,6 +42,8 @@ pub(super) struct Scan {
     pub(super) attempts: usize,
     /// Whether they have taken so long that any message is better than the right one.
     pub(super) is_hurried: bool,
+    /// Whether the poll has waited for messages before this scan.
+    pub(super) has_waited: bool,
 }
 
 /// The outcome of one attempt.
@@ -83,7 +85,7 @@ impl<T> Attempt<T> {
 
 impl Scan {
     fn new(now_ms: i64) -> Self {
-        Self { began_ms: now_ms, attempts: 0, is_hurried: false }
+        Self { began_ms: now_ms, attempts: 0, is_hurried: false, has_waited: false }
     }
 }
 
@@ -105,7 +107,7 @@ impl Receiver {
                 if let Some(outcome) = Box::pin(self.await_memory(account, end_ms, gone)).await? {
                     return Ok(outcome);
                 }
-                scan = Scan::new(self.state.now());
+                scan = Scan { has_waited: scan.has_waited, ..Scan::new(self.state.now()) };
             }
             let wakeup = {
                 // Listening begins before the attempt, so that no arrival after it is missed.
@@ -146,7 +148,7 @@ impl Receiver {
                         () = listener.woken(signal, wait.why.is_some()) => {}
                         () = tokio::time::sleep(Duration::from_millis(pause_ms)) => {}
                     }
-                    scan = Scan::new(self.state.now());
+                    scan = Scan { has_waited: true, ..Scan::new(self.state.now()) };
                     continue;
                 }
                 wait.wakeup

@@ -44,6 +44,29 @@ async fn a_long_poll_waits_until_its_last_millisecond() {
 }
 
 #[tokio::test]
+async fn an_abandoned_poll_leaves_a_message_with_the_poll_that_repeats_it() {
+    let rig = Rig::new();
+    rig.topic("t", 1).await;
+    rig.group("g").await;
+    let ask = |poll_time| PopMessageRequestHeader {
+        attempt_id: Some("same".into()),
+        poll_time,
+        ..rig.pop_command("g", "t", 1, 60_000)
+    };
+    let mut abandoned = Box::pin(rig.pop_raw(ask(1)));
+    tokio::select! {
+        answer = &mut abandoned => panic!("the poll ended early: {answer:?}"),
+        () = rig.until_waiting("g", "t", 1) => {}
+    }
+    // The send wakes the first poll, which runs only after the second.
+    rig.send("t", "m").await;
+    let leased = rig.got(&rig.pop_raw(ask(0)).await).remove(0);
+    rig.clock.advance(1);
+    assert_eq!(abandoned.await.code, response::POLLING_TIMEOUT);
+    assert_eq!(rig.ack("g", "t", &leased.handle).await, response::SUCCESS);
+}
+
+#[tokio::test]
 async fn a_long_poll_is_answered_when_a_lease_expires() {
     let rig = Rig::new();
     one_message(&rig).await;

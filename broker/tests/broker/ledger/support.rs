@@ -178,6 +178,7 @@ impl PopArgs {
                 is_transfer: false,
             },
             holder_outside: self.elsewhere,
+            has_waited: false,
             precedence: Precedence::default(),
         }
     }

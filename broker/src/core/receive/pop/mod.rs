@@ -296,6 +296,7 @@ impl<'a> PopPoll<'a> {
                 is_hurried: scan.is_hurried,
                 new_first: cluster.and_then(|cluster| cluster.new_first),
             },
+            has_waited: scan.has_waited,
             slot_epoch: pop.slot_epoch,
             reads_all_lite: false,
             // A poll on a single queue has no timer for the others.
