@@ -24,6 +24,9 @@ def test_code_counts_lists_and_redrives_jobs(site, monkeypatch):
     broken.clear()
     assert queue.counts()["failed"] == asyncio.run(queue.acounts())["failed"] == 6
     assert {job.id for job in queue.jobs("failed")} == {run.id for run in runs}
+    for listed in queue.jobs("failed", tenant="acme"):
+        status = first.get(listed.id).status()
+        assert (listed.sent_at, listed.started_at) == (status.sent_at, status.started_at)
     odd = queue.jobs("failed", tenant="acme", error="odd & bad", arguments=True)
     assert sorted(job.arguments["number"] for job in odd) == [1, 3]
 

@@ -122,6 +122,23 @@ impl Inspector {
         }))
     }
 
+    /// Completes the status of a dead letter, which knows neither its job's send nor its start.
+    pub(super) async fn add_times_of_result(
+        &self,
+        group: &str,
+        job: &mut JobStatus,
+    ) -> Result<(), BrokerError> {
+        let name = JobName::Id(&job.message_id);
+        let search = EndSearch { group, topic: &job.topic, name, since_ms: 0 };
+        let result = self.newest_result(search).await?;
+        if let Some(result) = result.filter(|result| result.status.state == job.state) {
+            job.stored_at = result.status.stored_at;
+            job.started_at = result.status.started_at;
+            job.attempts = result.status.attempts;
+        }
+        Ok(())
+    }
+
     /// A dead letter that was redriven or withdrawn is no end.
     async fn newest_letter(&self, search: EndSearch<'_>) -> Result<Option<JobRecord>, BrokerError> {
         let name = dlq_topic(search.group);

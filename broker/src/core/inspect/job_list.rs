@@ -67,6 +67,11 @@ impl Inspector {
         let steps_left = STEPS_MAX + 2 * rests.len();
         let mut listing = Listing { scan, topic, conditions, page, steps_left, bytes: 0 };
         listing.fill(rests, query.max.min(LIST_MAX)).await?;
+        if scan.source == Source::DeadLetters {
+            for listed in &mut listing.page.jobs {
+                self.add_times_of_result(&group.config.group_name, &mut listed.job.status).await?;
+            }
+        }
         self.add_reasons(
             &group,
             listing.page.jobs.iter_mut().map(|it| &mut it.job.status),
