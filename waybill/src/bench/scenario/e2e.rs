@@ -45,6 +45,15 @@ struct SharedState {
     epoch: Instant,
     sent: AtomicU64,
     received: AtomicU64,
+    /// Those that have not ended. On a busy machine, one begins its last send after the run's end.
+    senders: AtomicU64,
+}
+
+impl SharedState {
+    fn has_all_messages(&self) -> bool {
+        self.senders.load(Ordering::SeqCst) == 0
+            && self.received.load(Ordering::Relaxed) >= self.sent.load(Ordering::Relaxed)
+    }
 }
 
 impl Args {
@@ -66,11 +75,13 @@ impl Args {
             epoch: Instant::now(),
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),
+            senders: AtomicU64::new(0),
         });
         for client in consumers.for_workers(self.receivers as usize) {
             run.workers.spawn(receive(shared.clone(), client, receive_options.clone()));
         }
         for client in producers.for_workers(options.load.in_flight as usize) {
+            shared.senders.fetch_add(1, Ordering::SeqCst);
             run.workers.spawn(send(shared.clone(), client, messages.clone()));
         }
         let (mut report, record) =
@@ -100,6 +111,7 @@ async fn send(shared: Arc<SharedState>, client: Client, messages: Arc<Messages>)
             }
         }
     }
+    shared.senders.fetch_sub(1, Ordering::SeqCst);
     record
 }
 
@@ -114,9 +126,7 @@ async fn receive(
         // After the end, wait a limited time for messages that were sent but have not arrived.
         if plan.is_over() {
             let end = *end.get_or_insert_with(|| Instant::now() + LAST_MESSAGES);
-            let all =
-                shared.received.load(Ordering::Relaxed) >= shared.sent.load(Ordering::Relaxed);
-            if all || Instant::now() >= end {
+            if shared.has_all_messages() || Instant::now() >= end {
                 return record;
             }
         }
@@ -136,7 +146,7 @@ async fn receive(
 /// Resolves once the run is over and every message that was sent is received.
 async fn all_received(shared: &SharedState) {
     shared.plan.finished().await;
-    while shared.received.load(Ordering::Relaxed) < shared.sent.load(Ordering::Relaxed) {
+    while !shared.has_all_messages() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
