@@ -234,6 +234,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     fill(&rig, "t", 0, 75).await;
     assert_eq!(rig.broker.truncate_log().await.unwrap(), RetentionReport::default());
     fill(&rig, "t", 75, 40).await;
+    until_reserved(&rig).await;
     let went = rig.broker.truncate_log().await.unwrap();
     if objects::is_on() {
         assert_eq!(went, RetentionReport::default(), "a full cache costs no message");
@@ -265,6 +266,18 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
 }
 
 /// Waits until the files of dropped segments are removed.
+/// The file of the next segment appears in the background, and counts towards the disk's use.
+async fn until_reserved(rig: &Rig) {
+    let next = rig.broker.core().state.store().segments().last().unwrap().end;
+    let file = rig.dir.path().join(format!("log/{next:020}.log"));
+    let reserved = async {
+        while !objects::is_on() && !file.metadata().is_ok_and(|file| file.len() >= SEGMENT) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(crate::support::LIMIT, reserved).await.expect("a segment is reserved");
+}
+
 async fn until_removed(rig: &Rig) {
     let core = rig.broker.core();
     let removed = async {
