@@ -144,6 +144,23 @@ def test_a_slow_relay_keeps_its_queue_and_a_frozen_one_loses_it(shop, stack, is_
     shop.wait_empty()
 
 
+def test_a_relay_whose_sidecar_hangs_claims_no_further_rows(shop, stack):
+    shop.queue("cut-off")
+    silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    silent.settimeout(LIMIT_S)
+    shop.send("cut-off")
+    shop.relay(WAYBILL_ENDPOINT=f"127.0.0.1:{silent.getsockname()[1]}")
+    request = b""
+    while b'"messages":[]' not in request:
+        connection = stack.enter_context(silent.accept()[0])
+        request = b""
+        while not request.endswith(b"true}") and (part := connection.recv(65536)):
+            request += part
+    assert shop.sql(CLAIMS) == []
+    shop.relay()
+    shop.wait_empty()
+
+
 def test_rows_wait_for_a_permission(shop, stack, folder):
     def write_users(*queues):
         permissions = [{"topic": queue, "actions": ["PUB"]} for queue in queues]
@@ -175,4 +192,6 @@ def test_mistakes_in_the_options_are_named(shop):
     assert "postgres://" in shop.fails("status", shop.url.replace("postgresql", "mysql"), code=2)
     standby = shop.url.replace(f":{shop.cluster.primary.port}", f":{shop.cluster.standby.port}")
     assert "standby" in shop.fails("status", standby, code=69)
+    assert "path after" in shop.fails("status", "postgres://app@db/shop/more", code=2)
+    assert "user:password@host" in shop.fails("status", "postgres://app@db/shop?pwd=x", code=2)
     assert "--all" in shop.fails("drop", shop.url, code=2)

@@ -28,6 +28,10 @@ impl Lane {
     }
 
     pub(super) async fn take_turn(&mut self, queue: &str) -> Result<(TurnEnd, Outcome), Error> {
+        let obstacle = self.sender.probe(queue).await;
+        if obstacle.is_some() {
+            return Ok((TurnEnd::Blocked, Outcome { obstacle, ..Outcome::default() }));
+        }
         let Some(batch) = rows::claim(&mut self.connection, queue).await? else {
             return Ok((TurnEnd::Slowed, Outcome::default()));
         };

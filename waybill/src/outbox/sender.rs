@@ -54,11 +54,29 @@ enum Refusal {
     Obstacle(String),
 }
 
-pub(super) struct Sender(Http1Client);
+pub(super) struct Sender {
+    client: Http1Client,
+    /// Whether the last request got no response.
+    is_cut_off: bool,
+}
 
 impl Sender {
     pub(super) fn new(endpoint: &str) -> Self {
-        Self(Http1Client::new(endpoint).for_job_queues())
+        Self { client: Http1Client::new(endpoint).for_job_queues(), is_cut_off: false }
+    }
+
+    /// After a request without a response, asks again without rows. Returns any lasting obstacle.
+    ///
+    /// A relay whose sidecar hangs would otherwise claim a queue for one timeout after another, and
+    /// keep it from the relays that can send.
+    pub(super) async fn probe(&mut self, queue: &str) -> Option<String> {
+        if !self.is_cut_off {
+            return None;
+        }
+        match self.post(queue, &[]).await {
+            Err(Refusal::Obstacle(reason)) if self.is_cut_off => Some(reason),
+            _ => None,
+        }
     }
 
     pub(super) async fn send(&mut self, queue: &str, rows: &[Row]) -> Outcome {
@@ -86,7 +104,8 @@ impl Sender {
 
     async fn post(&mut self, queue: &str, rows: &[Row]) -> Result<SendAnswers, Refusal> {
         let path = format!("/v1/topics/{}/messages/batch", segment(queue));
-        let response = self.0.respond(&path, request(rows)).await;
+        let response = self.client.respond(&path, request(rows)).await;
+        self.is_cut_off = response.is_err();
         let (status, body) = response
             .map_err(|error| Refusal::Obstacle(format!("no response: {}", error.message())))?;
         let answers = serde_json::from_slice::<SendAnswers>(&body).ok();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The pause between polls while jobs are being sent, and after `IDLE_AFTER` without any.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
-const IDLE_PAUSE: Duration = Duration::from_millis(50);
+const IDLE_PAUSE: Duration = Duration::from_millis(75);
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 const FIRST_REST: Duration = Duration::from_millis(25);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);

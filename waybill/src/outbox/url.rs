@@ -24,7 +24,15 @@ pub(super) fn parse(text: &str) -> Result<(PostgresUrl, Option<String>), String>
             None => parameters.push(parameter),
         }
     }
-    let url = PostgresUrl::parse(&format!("{scheme}://{user}@{place}?{}", parameters.join("&")))?;
+    let rest = format!("{scheme}://{user}@{place}?{}", parameters.join("&"));
+    // For these two mistakes, the shared parser advises settings that only a broker has.
+    if place.matches('/').count() > 1 {
+        return Err("has a path after its database; remove it".to_owned());
+    }
+    if ["password=", "pwd="].iter().any(|name| rest.to_ascii_lowercase().contains(name)) {
+        return Err("has a password in an unknown form; write user:password@host".to_owned());
+    }
+    let url = PostgresUrl::parse(&rest)?;
     Ok((url, password.filter(|password| !password.is_empty())))
 }
 
