@@ -116,6 +116,8 @@ def pid(job, mebibytes=0):
 def crash(job, how):
     if how == "segfault":
         ctypes.string_at(0)
+    if how == "interrupt":
+        raise KeyboardInterrupt
     if how == "exit":
         os._exit(3)
     os.kill(os.getpid(), 9)

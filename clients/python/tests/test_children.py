@@ -41,6 +41,12 @@ def test_a_crash_costs_one_job_and_names_its_signal(site):
     assert neighbour.result(LIMIT_S)[1] == 1 and worker.poll() is None
 
 
+def test_a_keyboard_interrupt_that_a_job_raises_fails_its_attempt(site):
+    site.command("fleet:videos --processes 1")
+    assert "KeyboardInterrupt" in reaches(fleet.crash.send("interrupt"), "failed").error
+    assert [fleet.pid.send().result(LIMIT_S)] == loaded(site)
+
+
 def test_a_cancel_ends_the_function_at_once_and_keeps_the_child(site):
     site.variables["STOP_GRACE_S"] = "200"
     run = fleet.hung.send("socket")
@@ -141,6 +147,26 @@ def test_a_child_that_cannot_start_ends_the_worker_before_any_job(site, main, te
     output = worker.stderr.read()
     assert worker.wait() == 1 and text in output and "before its first job" in output
     assert "works on queue" not in output
+
+
+def test_a_replacement_that_hangs_in_its_start_is_reported_repeatedly(site):
+    main = """
+@queue.on_start
+def load():
+    while os.path.exists("loaded"):
+        __import__("time").sleep(1)
+    open("loaded", "w").close()
+
+if __name__ == "__main__":
+    waybill._processes.SLOW_START_S = 0.1
+    ship.send(Order(7))
+    queue.work(processes=1, max_jobs_per_process=1)
+"""
+    (site.folder / "script.py").write_text(SCRIPT + main)
+    worker = site.start("script.py", stderr=subprocess.PIPE)
+    assert any("works on queue" in line for line in worker.stderr)
+    warnings = (line for line in worker.stderr if "still in its imports or on_start" in line)
+    assert "after 0.1 s" in next(warnings) and "after 0.2 s" in next(warnings)
 
 
 def test_a_child_that_gets_sigterm_while_it_loads_is_replaced(site):

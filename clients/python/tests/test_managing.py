@@ -5,7 +5,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 import waybill
-from support import Cluster, echo_on
+from support import Cluster, echo_on, reaches
 
 
 def test_code_counts_lists_and_redrives_jobs(site, monkeypatch):
@@ -106,3 +106,22 @@ def test_no_answer_leaves_out_a_broker_in_silence(stack, tmp_path):
     for call in (queue.counts, queue.redrive, lambda: list(queue.jobs("failed"))):
         with pytest.raises(waybill.Unavailable, match="without broker"):
             call()
+
+
+def test_only_the_first_cancel_counts_even_if_its_response_is_lost(stack, tmp_path):
+    link = Cluster(stack, tmp_path).link()
+    echo = echo_on(link.queue())
+    plain, doubtful = echo.send(1), echo.send(2)
+    assert plain.cancel() and not plain.cancel() and not asyncio.run(plain.acancel())
+    link.losses.append(doubtful.id.encode())
+    assert doubtful.cancel() and not link.losses
+
+
+def test_a_redrive_takes_expired_jobs_on_request_and_warns_of_none(site, caplog):
+    queue = site.queue(expire_after=1)
+    run = echo_on(queue).send(1)
+    reaches(run, "expired")
+    assert queue.redrive() == 0 and "selects every" not in caplog.text
+    assert queue.redrive(tenant=None) == 0 and "selects every tenant" in caplog.text
+    assert queue.redrive(tenant="other", expired=True) == 0
+    assert queue.redrive(expired=True) == 1

@@ -145,6 +145,16 @@ def test_a_worker_takes_no_more_than_its_jobs_and_lets_them_finish(site):
     assert not any(site.job(run.id).get("startedAt") for run in runs if not run.status().attempts)
 
 
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_without_idle_time_a_worker_ends_once_its_queues_are_empty(site, concurrency):
+    queue, other = site.queue(), site.queue("other")
+    echo = echo_on(other)
+    first = queue.job(name="first")(lambda job: echo.send(7).id)
+    runs = [first.send() for _ in range(3)]
+    waybill.work(queue, other, concurrency=concurrency, max_idle=0)
+    assert [echo.get(run.result(0)).result(0) for run in runs] == [7] * 3
+
+
 def test_a_running_job_is_no_idle_time(site):
     queue = site.queue()
 
@@ -303,6 +313,7 @@ def test_the_last_progress_leaves_a_blocked_job(site, options, text):
         ("fleet:video", "it has: videos, mails, timed"),
         ("json", "has no queue with functions"),
         ("fleet --max-idle soon", "is not a number"),
+        ("fleet --max-idle 1h30", "is not a number"),
         ("fleet --max-jobs 0", "--max-jobs must be at least 1"),
         ("fleet --max-memory-per-process 1GiB", "needs processes"),
         ("fleet --processes 2 --concurrency 3", "one job at a time"),
@@ -314,6 +325,37 @@ def test_the_command_explains_mistakes(line, text, capsys):
     with pytest.raises(SystemExit, match="2"):
         main(line.split())
     assert text in capsys.readouterr().err
+
+
+def test_a_duration_may_have_several_units():
+    from waybill._command import create_parser
+
+    assert create_parser().parse_args(["fleet", "--max-idle", "1h30m500ms"]).max_idle == 5400.5
+
+
+@pytest.mark.parametrize(("text", "code"), [("x", 2), ("0", 2), ("2\r", 0)])
+def test_the_command_checks_the_variable_for_its_concurrency(site, text, code):
+    site.variables["WAYBILL_CONCURRENCY"] = text
+    worker = site.command("fleet:videos --max-idle 0", stderr=subprocess.PIPE)
+    output = worker.stderr.read()
+    assert worker.wait(LIMIT_S) == code and "Traceback" not in output
+    assert ("WAYBILL_CONCURRENCY must be" in output) == bool(code)
+
+
+@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN], ids=["terminal", "nohup"])
+def test_the_command_drains_at_sighup_unless_that_is_ignored(site, stack, handler):
+    stack.callback(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, handler))
+    run, worker = fleet.video.send("job"), site.command("fleet:videos", stderr=subprocess.PIPE)
+    site.noted("begin job")
+    worker.send_signal(signal.SIGHUP)
+    if handler == signal.SIG_DFL:
+        assert any("finishing" in line for line in worker.stderr)
+    (site.folder / "job").touch()
+    assert run.result(LIMIT_S) == [worker.pid, 1, None]
+    if handler == signal.SIG_IGN:
+        assert fleet.pid.send().result(LIMIT_S) == worker.pid
+        worker.terminate()
+    assert worker.wait(LIMIT_S) == 0
 
 
 def test_reloading_outlasts_a_broken_source_and_leaves_no_worker(site):

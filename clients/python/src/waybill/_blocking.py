@@ -33,13 +33,17 @@ def is_main_thread() -> bool:
 
 
 def run_blocking(
-    create: Callable[[Threads], Runnable], uses_caller: bool, signal_limit: float = 0
+    create: Callable[[Threads], Runnable],
+    uses_caller: bool,
+    signal_limit: float = 0,
+    drains_at_hangup: bool = False,
 ) -> None:
     """Runs a worker's loop on another thread, so that the calling one is free for a job.
 
     On the main thread, the first `signal_limit` signals interrupt the worker.
     """
-    threads, started, ended = Threads(uses_caller), Future[Runnable](), Future[None]()
+    threads = Threads(uses_caller, has_ctrl_c=signal_limit < math.inf)
+    started, ended = Future[Runnable](), Future[None]()
     caller, is_caller_free = threading.get_ident(), threading.Event()
     has_signals = signal_limit > 0 and is_main_thread()
     if has_green_threads():
@@ -79,6 +83,8 @@ def run_blocking(
             signals = _signals.Signals(interrupt, signal_limit)
             if isinstance(worker, _worker.Worker):
                 signals.on_probe = worker.show_running_task
+                if drains_at_hangup:
+                    _signals.handle_hangup(functools.partial(notify, worker.loop, worker.hang_up))
             signals.install()
             if signal_limit < math.inf:
                 stack.enter_context(_signals.exit_on_request())

@@ -79,11 +79,20 @@ class Board:
         self._memory[index] = RUNNING
         return Cell(self, index, session)
 
+    def has_jobs(self) -> bool:
+        return self._memory[: self.size].count(FREE) < self.size
+
     def mark(self, index: int, state: int) -> None:
         self._memory[index] = state
 
     def set_thread(self, index: int, thread: int) -> None:
         THREAD.pack_into(self._memory, self._start(index) + JOB.size, thread)
+
+    def forget_loop(self) -> None:
+        """Removes the answers to earlier signals, which may have come from anybody."""
+        for index in [*self._find(RUNNING, 0), *self._find(TOLD, 0)]:
+            if THREAD.unpack_from(self._memory, self._start(index) + JOB.size)[0] == HAS_LOOP:
+                self.set_thread(index, NO_THREAD)
 
     def threads(self) -> dict[int, int]:
         """By the key of each job that is not stuck yet, returns the system's id of its thread."""

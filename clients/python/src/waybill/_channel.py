@@ -194,10 +194,28 @@ class Channel(ABC):
 
     async def cancel(self, id: str) -> Fields | None:
         """Returns the job as it was before, or None if it has ended otherwise or does not exist."""
+        return await self.repeat(lambda: self._try_cancel(id), self.timeout)
+
+    async def cancel_unfinished(self, id: str) -> bool:
+        """Like `cancel`, but returns False also for a job that was cancelled before this call."""
+        may_have_cancelled = False
+
+        async def call() -> Fields | None:
+            nonlocal may_have_cancelled
+            try:
+                return await self._try_cancel(id)
+            except Unavailable as error:
+                may_have_cancelled = may_have_cancelled or not error._had_no_effect
+                raise
+
+        before = await self.repeat(call, self.timeout)
+        return before is not None and (may_have_cancelled or not has_ended(before))
+
+    async def _try_cancel(self, id: str) -> Fields | None:
         path = f"{self.path}/jobs/{quote(id, safe='')}/cancel"
         try:
             async with self._single_calls:
-                return await self.repeat(lambda: self.transport.call("POST", path), self.timeout)
+                return await self.transport.call("POST", path)
         except Rejected as error:
             if error._http_status in (404, 409):
                 return None

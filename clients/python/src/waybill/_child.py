@@ -122,6 +122,7 @@ class Child(Link[Begin | Stop]):
     def _begin(self, begin: Begin) -> None:
         registry = self._registries[begin.queue]
         channel = registry.client._channel(registry.queue, is_blocking=False)
+        channel.transport.note_success()  # The worker has got this job there.
         delivery = Delivery(channel, begin.message)
         if self._board and begin.cell is not None:
             delivery.borrow(Cell(self._board, begin.cell, begin.session))

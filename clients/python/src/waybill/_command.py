@@ -1,6 +1,7 @@
 """The command that runs a worker."""
 
 import argparse
+import dataclasses
 import importlib
 import os
 import re
@@ -8,11 +9,12 @@ import signal
 import sys
 from typing import Any
 
-from . import _lifeline, _reload, _work
+from . import _lifeline, _reload, _session, _work
 from ._errors import Error
 from ._queue import Queue
 
 SECONDS = {"": 1, "ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+DURATION_PART = r"\d+(?:\.\d+)?(?:ms|s|m|h|d)"
 BYTES = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 BYTES |= {"kB": 10**3, "MB": 10**6, "GB": 10**9}
 
@@ -35,6 +37,8 @@ def main(words: list[str]) -> int:
         _lifeline.call_at_end(given.lifeline, lambda: os.kill(os.getpid(), signal.SIGTERM))
     try:
         queues = [queue for target in given.targets for queue in find_queues(target)]
+        check_variables(parser, options)  # after the imports, which may set them
+        options = dataclasses.replace(options, drains_at_hangup=True)
         _work.work([queue._registry for queue in queues], options)
     except WrongTarget as error:
         parser.error(str(error))
@@ -44,11 +48,19 @@ def main(words: list[str]) -> int:
     return 0
 
 
+def check_variables(parser: argparse.ArgumentParser, options: _work.Options) -> None:
+    try:
+        _work.concurrency_or_variable(options.concurrency)
+        _session.stream_ms()
+    except ValueError as error:
+        parser.error(str(error))
+
+
 def create_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m waybill",
         description="Runs jobs until SIGTERM or Ctrl-C, and then finishes those that have begun.",
-        epilog="A duration is seconds, or has a unit as in 30s or 5m. A size is as in 512MiB.",
+        epilog="A duration is seconds, or has units as in 30s or 1h30m. A size is as in 512MiB.",
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -105,6 +117,8 @@ def read_options(
 
 
 def duration(text: str) -> float:
+    if re.fullmatch(f"(?:{DURATION_PART})+", text):
+        return sum(quantity(part, SECONDS) for part in re.findall(DURATION_PART, text))
     return quantity(text, SECONDS)
 
 

@@ -21,6 +21,7 @@ WAKE_UPS_MIN = 5
 
 async def find_culprits(worker: int, board: Board) -> list[int]:
     """Returns the keys of the jobs that have the event loop, or that no interrupt can reach."""
+    board.forget_loop()
     jobs = board.threads()
     if len(jobs) == 1:
         return list(jobs)

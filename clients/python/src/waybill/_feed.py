@@ -17,6 +17,8 @@ from ._threads import Threads
 RECEIVE_JOBS = 32
 # The longest poll of sessions at different servers, which have to take turns at their slots.
 TURN_S = 0.25
+# The longest poll of a worker that ends once its queues are empty.
+EMPTY_S = 1
 
 
 @dataclass(eq=False)
@@ -40,12 +42,15 @@ class Receiver:
         self._takes_turns = len(set(self.slots_by_session.values())) < len(self.slots_by_session)
         self._received_at = -math.inf
         self.is_open = True
+        # If set, it is called with the time at which a poll began that has found no job.
+        self.on_empty: Callable[[Session, float], None] | None = None
 
     async def run(self, session: Session) -> None:
         slots, attempt_id = self.slots_by_session[session], new_attempt_id()
         failed_at: float | None = None
         # A drain lets a poll end, and repeats one that has failed: its jobs would stay leased.
         while (count := await slots.reserve(RECEIVE_JOBS)) and (self.is_open or failed_at):
+            began_at = time.monotonic()
             try:
                 messages = await session.try_receive(count, self._wait_s(), attempt_id)
             except Unavailable as error:
@@ -57,11 +62,13 @@ class Receiver:
             slots.put_back(count - len(messages))
             if messages:
                 self._received_at = time.monotonic()
+            elif self.on_empty:
+                self.on_empty(session, began_at)
             for message in messages:
                 self._begin(self._feeds[session, message.topic], message)
 
     def _wait_s(self) -> float:
         if not self._takes_turns:
-            return POLL_S
+            return EMPTY_S if self.on_empty else POLL_S
         # An empty server must not keep the slots from one that has jobs.
         return 0 if time.monotonic() - self._received_at < TURN_S else TURN_S

@@ -5,6 +5,7 @@ It prints each event as a line of JSON, and ends with its parent.
 
 import asyncio
 import contextlib
+import math
 import os
 import select
 import signal
@@ -16,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from . import _parent
 from ._board import RUNNING, TOLD, Board, ProgressReport, key_of
 from ._channel import AsyncChannel, Channel, QueueSpec
 from ._culprits import find_culprits
@@ -27,6 +29,8 @@ from ._transport import Transport
 from ._wire import Fields
 
 RETRY_S, READY_S = 0.5, 3
+# While a worker has jobs, the server pings a stream that is 3 s old, and ends it 10 s later.
+PING_OVERDUE_S = 5
 LOOK_EVERY_S, PROGRESS_INTERVAL_S = 0.05, 0.25
 # The time by which a worker may be late in calling a job stuck, after it has seen the job's stop.
 TOLD_SLACK_S = 10
@@ -37,6 +41,7 @@ def main() -> None:
         return
     order = msgspec.json.decode(line, type=KeeperOrder)
     os.set_blocking(1, False)
+    _parent.continue_at_its_death()
     sockets = SharedSockets(*order.socket_pair)
     Thread(target=watch_parent, args=(order.parent, sockets), daemon=True).start()
     asyncio.run(Keeping(order, sockets).run())
@@ -64,17 +69,24 @@ class Keeping:
         self._stops: dict[int, tuple[float, Event]] = {}
         # By the key of a delivery: the time from which the worker is known to have seen its stop.
         self._told_at: dict[int, float] = {}
+        self._had_jobs_at = -math.inf
 
     async def run(self) -> None:
         endpoints = {session.endpoint for session in self._order.sessions}
         transports = {endpoint: Transport(endpoint, is_blocking=False) for endpoint in endpoints}
         for session in self._order.sessions:
             transport = transports[session.endpoint]
+            if session.was_ready:
+                transport.note_success()
             # A report names no queue, so the channel of any will do.
             queue = QueueSpec(session.queues[0])
             self._channels[session.name] = AsyncChannel(queue, transport, alone)
             self._spawn(self._open_streams(session))
         while True:
+            # A frozen worker makes no progress, and no job is to blame for its silence.
+            await _parent.wait_while_stopped(self._order.parent)
+            if self._board is None or self._board.has_jobs():
+                self._had_jobs_at = time.monotonic()
             is_busy = self._board is not None and self._look(self._board)
             if self._board and self._stops and self._is_worker_blocked(self._board):
                 await self._give_up(self._board)
@@ -91,16 +103,34 @@ class Keeping:
         hold_s = session.stream_ms / 1000 * 2 / 3 - RETRY_S
         ready_s = min(READY_S, hold_s)
         while True:
+            # Each new stream tells the server that the worker lives.
+            await _parent.wait_while_stopped(self._order.parent)
+            opened_at = time.monotonic()
             ready = asyncio.Event()
             ping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             ends = [self._spawn(self._read_stream(session, ready, ping)), ping]
             # If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
             await asyncio.wait(ends, timeout=ready_s, return_when=asyncio.FIRST_COMPLETED)
             if ready.is_set():
-                rest_s = hold_s - ready_s
-                await asyncio.wait(ends, timeout=rest_s, return_when=asyncio.FIRST_COMPLETED)
+                await self._hold(session, ends, opened_at, hold_s)
             if not ping.done():
                 await asyncio.sleep(RETRY_S)
+
+    async def _hold(
+        self,
+        session: SessionOrder,
+        ends: list[asyncio.Future[None]],
+        opened_at: float,
+        hold_s: float,
+    ) -> None:
+        """Waits until the next stream is due. A connection that a NAT has dropped loses pings."""
+        while (rest_s := opened_at + hold_s - time.monotonic()) > 0:
+            if any(end.done() for end in ends):
+                return
+            if session.ping_ms is not None and self._had_jobs_at >= opened_at:
+                hold_s = min(hold_s, PING_OVERDUE_S)
+            timeout = min(rest_s, RETRY_S)
+            await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
     async def _read_stream(
         self, session: SessionOrder, ready: asyncio.Event, ping: asyncio.Future[None]
@@ -188,8 +218,8 @@ class Keeping:
         """Reports the jobs that block the worker, and ends it. The others are not to blame."""
         before = jobs_by_state(board)
         culprits = await find_culprits(self._order.parent, board)
-        if before != jobs_by_state(board):
-            return  # The worker runs again.
+        if before != jobs_by_state(board) or _parent.is_stopped(self._order.parent):
+            return  # The worker runs again, or is frozen from outside.
         for key in self._stops.keys() & culprits:
             _, stop = self._stops[key]
             channel = self._channels[stop.session]

@@ -12,6 +12,8 @@ class SessionOrder(msgspec.Struct):
     concurrency: int
     stream_ms: int
     ping_ms: int | None
+    # Whether an earlier keeper has had a stream of this session.
+    was_ready: bool = False
 
 
 class KeeperOrder(msgspec.Struct):

@@ -30,6 +30,8 @@ from ._threads import Threads, notify
 from ._wire import log
 from ._worker import Limits, Worker
 
+SLOW_START_S = 60
+
 # The worker is never forked, because threads and CUDA do not survive that.
 CHILD = """
 import sys
@@ -72,6 +74,7 @@ class Process(Link[Ready | Done]):
             far_end.close()
             os.close(lifeline)
         threading.Thread(target=self._wait, name="waybill-child", daemon=True).start()
+        self._loop.call_later(SLOW_START_S, self._warn_unless_ready, SLOW_START_S)
 
     def is_busy(self) -> bool:
         return not self.was_ready or self._done is not None
@@ -102,6 +105,17 @@ class Process(Link[Ready | Done]):
         elif not self.exit_code.done():
             self.was_ready = True
             self._on_ready(self)
+
+    def _warn_unless_ready(self, age_s: float) -> None:
+        """A model may load for long, so the start has no time limit."""
+        if not (self.was_ready or self.exit_code.done()):
+            log.warning(
+                "child process %d is still in its imports or on_start after %g s, so its slot "
+                "takes no jobs",
+                self._process.pid,
+                age_s,
+            )
+            self._loop.call_later(SLOW_START_S, self._warn_unless_ready, age_s + SLOW_START_S)
 
     def _finish(self, done: Done | None) -> None:
         if self._done and not self._done.done():

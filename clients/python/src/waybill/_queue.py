@@ -33,10 +33,13 @@ from ._schedule import Missed, Overlap, Schedules, settings_of
 from ._settings import QueueSettings, stated, to_fields
 from ._threads import Threads
 from ._transport import block
-from ._wire import Duration, Fields, Status, check_name, check_queue_name, present
+from ._wire import Duration, Fields, Status, check_name, check_queue_name, log, present
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+# The default of a condition, for which None may be a variable that happens to be unset.
+LEFT_OUT: Any = object()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -356,23 +359,28 @@ class Queue:
     def redrive(
         self,
         *,
-        function: Function[..., object] | str | None = None,
-        tenant: str | None = None,
-        error: str | None = None,
+        function: Function[..., object] | str | None = LEFT_OUT,
+        tenant: str | None = LEFT_OUT,
+        error: str | None = LEFT_OUT,
+        expired: bool = False,
     ) -> int:
-        """Begins the failed jobs again that `jobs` would yield, and returns their number."""
-        selection = self._select("failed", function, tenant, error)
+        """Begins the failed jobs again that `jobs` would yield, and returns their number.
+
+        With `expired`, it also begins the expired jobs that meet the conditions.
+        """
+        selection = self._select_dead(expired, function=function, tenant=tenant, error=error)
         return block(_manage.change(self._channel(True), "redrive", selection))
 
     async def aredrive(
         self,
         *,
-        function: Function[..., object] | str | None = None,
-        tenant: str | None = None,
-        error: str | None = None,
+        function: Function[..., object] | str | None = LEFT_OUT,
+        tenant: str | None = LEFT_OUT,
+        error: str | None = LEFT_OUT,
+        expired: bool = False,
     ) -> int:
         """Like `redrive`, for asyncio."""
-        selection = self._select("failed", function, tenant, error)
+        selection = self._select_dead(expired, function=function, tenant=tenant, error=error)
         return await _manage.change(self._channel(False), "redrive", selection)
 
     def _channel(self, is_blocking: bool) -> Channel:
@@ -391,6 +399,16 @@ class Queue:
             function = function._name
         check_texts(function=function, tenant=tenant, error=error)
         return present(state=state, tag=function, tenant=tenant, error=error)
+
+    def _select_dead(self, expired: bool, **conditions: Any) -> Fields:
+        for name, value in conditions.items():
+            if value is None:
+                log.warning("redrive(%s=None) selects every %s; leave it out for that", name, name)
+        given = {name: None if value is LEFT_OUT else value for name, value in conditions.items()}
+        selection = self._select("failed", given["function"], given["tenant"], given["error"])
+        if expired:
+            del selection["state"]
+        return selection or {"all": True}
 
     def _new_drain(self, raises_errors: bool, skips_delays: bool) -> Drain:
         parents = self._drained_parents

@@ -67,7 +67,7 @@ class Run(Generic[R]):
         return await self._redrive(is_blocking=False)
 
     def cancel(self) -> bool:
-        """Cancels the job and its children. Returns False if it has ended otherwise, or is gone."""
+        """Cancels the job and its children. Returns False if it had already ended, or is gone."""
         return block(self._cancel(is_blocking=True))
 
     async def acancel(self) -> bool:
@@ -112,7 +112,7 @@ class Run(Generic[R]):
         return await _manage.end_delay(await self._arrived(is_blocking), self.id)
 
     async def _cancel(self, is_blocking: bool) -> bool:
-        return bool(await (await self._arrived(is_blocking)).cancel(self.id))
+        return await (await self._arrived(is_blocking)).cancel_unfinished(self.id)
 
     async def _status(self, with_arguments: bool, is_blocking: bool) -> Status:
         channel = await self._arrived(is_blocking)

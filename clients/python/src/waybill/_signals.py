@@ -27,15 +27,18 @@ class Signals:
         self._count, self._limit = 0, limit
         self._times: dict[int, float] = {}
         self.errand: Callable[[], None] | None = None
-        # The answer to a SIGURG without an errand, which comes from the keeper.
+        # The answer to a SIGURG without an errand, which may come from the keeper.
         self.on_probe: Callable[[], None] | None = None
+        self._foreign_handler = signal.getsignal(signal.SIGURG)
 
     def install(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             replaced[number] = signal.signal(number, self._handle)
         # Errands have their own signal. Two pending signals of one number arrive as one, so with
         # SIGTERM a worker would miss a shutdown that comes just as it interrupts a job.
-        replaced[signal.SIGURG] = signal.signal(signal.SIGURG, self._run_errand)
+        # A handler that Python has not installed could be neither called nor restored.
+        if self._foreign_handler is not None:
+            replaced[signal.SIGURG] = signal.signal(signal.SIGURG, self._run_errand)
 
     def spare_child(self) -> None:
         """Lets a forked child outlast the first Ctrl-C, since its job is to finish."""
@@ -52,8 +55,11 @@ class Signals:
         elif errand := self.errand:
             self.errand = None
             errand()
-        elif self.on_probe:
-            self.on_probe()
+        else:
+            if self.on_probe:
+                self.on_probe()
+            if callable(self._foreign_handler):
+                self._foreign_handler(number, frame)
 
     def _handle(self, number: int, _frame: object) -> None:
         if time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:
@@ -64,6 +70,12 @@ class Signals:
                 signal.raise_signal(number)
             else:
                 self._interrupt()
+
+
+def handle_hangup(drain: Callable[[], None]) -> None:
+    """Leaves SIGHUP alone under `nohup`, or if the application handles it."""
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        replaced[signal.SIGHUP] = signal.signal(signal.SIGHUP, lambda _number, _frame: drain())
 
 
 def signal_again(thread: int, number: int) -> None:
@@ -114,6 +126,8 @@ def exit_on_request() -> Iterator[None]:
 def restore() -> None:
     while replaced:
         number, handler = replaced.popitem()
+        if number == signal.SIGURG and not owner_of(number):
+            continue  # The application has installed a handler meanwhile.
         signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
 

@@ -47,10 +47,12 @@ def notify(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *ar
 class Threads:
     """Runs blocking functions. Unlike an executor's, its threads never delay the process's exit.
 
-    With `uses_caller`, the first thread is the one that calls `serve`.
+    With `uses_caller`, the first thread is the one that calls `serve`. On the main thread, a
+    `KeyboardInterrupt` ends `serve`, unless `has_ctrl_c` says that only a function can raise one.
     """
 
-    def __init__(self, uses_caller: bool = False) -> None:
+    def __init__(self, uses_caller: bool = False, has_ctrl_c: bool = True) -> None:
+        self._has_ctrl_c = has_ctrl_c
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._idle = int(uses_caller)
         self.busy: set[int] = set()
@@ -72,7 +74,7 @@ class Threads:
                 ends.append((context.run(self._call, function), None))
             except BaseException as error:
                 is_main = threading.current_thread() is threading.main_thread()
-                if is_main and isinstance(error, KeyboardInterrupt):
+                if is_main and self._has_ctrl_c and isinstance(error, KeyboardInterrupt):
                     raise
                 ends.append((None, error))
             notify(loop, finish)

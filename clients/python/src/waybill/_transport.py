@@ -26,6 +26,8 @@ IDLE_CONNECTIONS_MAX = 32
 CONNECT_TIMEOUT_S = 5
 # The server writes a comment at least every 30 s.
 STREAM_SILENCE_S = 35
+# With these a proxy refuses one request for its size, and would do so again.
+TOO_LARGE = (413, 414, 431)
 
 decode = msgspec.json.Decoder(Fields).decode
 inherited: list[Connection] = []
@@ -54,6 +56,10 @@ class Endpoint(NamedTuple):
         return f"{self.host}:{self.port}"  # The headers have the secret key.
 
 
+# The endpoints at which Waybill has served this process, on any of its transports.
+proven: set[Endpoint] = set()
+
+
 class Transport:
     """The connections of all blocking calls, or those of one event loop."""
 
@@ -64,6 +70,10 @@ class Transport:
         self._idle: list[Connection] = []
         self._warned_at = -math.inf
         self._has_responded = False
+
+    def note_success(self) -> None:
+        """The endpoint is right, so from now on a response that is not Waybill's is an outage."""
+        proven.add(self.endpoint)
 
     async def call(self, method: str, path: str, body: bytes = b"", timeout: float = 0) -> Fields:
         """Makes one try of a call."""
@@ -96,7 +106,9 @@ class Transport:
                     self._has_responded = True
                     whole, end, connection.body = connection.body.rpartition(b"\n\n")
                     for event in sseclient.SSEClient([bytes(whole + end)]).events():
-                        yield event.event, decode(event.data)
+                        data = decode(event.data)
+                        self.note_success()
+                        yield event.event, data
                 if connection.is_complete:
                     break
                 await connection.read()
@@ -196,6 +208,7 @@ class Transport:
         try:
             response = decode(connection.body)
             if connection.status == 200:
+                self.note_success()
                 return response
             error = read_error(response["error"], connection.status)
         except (msgspec.DecodeError, LookupError, TypeError):
@@ -204,7 +217,9 @@ class Transport:
                 "check the endpoint, whose port is 8081 by default, and any proxy: "
                 f"{bytes(connection.body[:200])!r}"
             )
-            error = read_error({"code": "", "message": message, "status": connection.status})
+            is_outage = self.endpoint in proven and connection.status not in TOO_LARGE
+            detail = {"code": "", "message": message, "status": connection.status}
+            error = read_error(detail | {"retryable": is_outage})
         raise error
 
     def _broken(self, error: OSError) -> Unavailable:

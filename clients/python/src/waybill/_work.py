@@ -23,7 +23,7 @@ SESSION_QUEUES_MAX = 1024
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """The arguments of `work`, and two that only the library's own commands set."""
+    """The arguments of `work`, and three that only the library's own commands set."""
 
     concurrency: int | None = None
     processes: int | None = None
@@ -36,6 +36,7 @@ class Options:
     modules: tuple[str, ...] = ()
     # Without it, each queue has the whole concurrency, as Django's command promises.
     shares_concurrency: bool = True
+    drains_at_hangup: bool = False
 
     def __post_init__(self) -> None:
         check_count("concurrency", self.concurrency, CONCURRENCY_MAX)
@@ -45,14 +46,13 @@ class Options:
             check_count(name, getattr(self, name))
             if getattr(self, name) and not self.processes:
                 raise ValueError(f"{name} needs processes")
-        if self.max_idle is not None and not seconds(self.max_idle):
-            raise ValueError("max_idle must be above 0")
+        if self.max_idle and not seconds(self.max_idle):
+            raise ValueError("max_idle must be 0 or more")
         if self.processes and (self.concurrency or 0) > self.processes:
             raise ValueError("a process runs one job at a time, so concurrency exceeds processes")
 
     def slot_count(self) -> int:
         count = concurrency_or_variable(self.concurrency, self.processes or 1)
-        check_count("concurrency", count, CONCURRENCY_MAX)
         if self.processes and count != self.processes and self.concurrency is None:
             log.warning(
                 "WAYBILL_CONCURRENCY is %d, but processes is %d; the lower one applies",
@@ -89,7 +89,8 @@ def work(registries: list[Registry], options: Options) -> None:
         )
         return ProcessWorker(feeds, limits, process_options)
 
-    run_blocking(create, uses_caller=count == 1 and not options.processes, signal_limit=2)
+    uses_caller = count == 1 and not options.processes
+    run_blocking(create, uses_caller, signal_limit=2, drains_at_hangup=options.drains_at_hangup)
 
 
 async def awork(registries: list[Registry], options: Options) -> None:
@@ -142,7 +143,8 @@ def check_count(name: str, value: int | None, most: float = math.inf) -> None:
 def concurrency_or_variable(given: int | None, default: int = 1) -> int:
     if given is not None:
         return given
-    text = os.environ.get("WAYBILL_CONCURRENCY") or str(default)
+    text = os.environ.get("WAYBILL_CONCURRENCY", "").strip() or str(default)
     if not text.isdecimal():
         raise ValueError(f"WAYBILL_CONCURRENCY must be a whole number, not {text!r}")
+    check_count("WAYBILL_CONCURRENCY", int(text), CONCURRENCY_MAX)
     return int(text)

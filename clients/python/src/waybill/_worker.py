@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any, cast
@@ -18,7 +19,7 @@ from ._keeper_wire import Event
 from ._message import Message
 from ._outcomes import STUCK, Snooze, nack_for
 from ._schedule import keep_declared
-from ._session import Keeper
+from ._session import Keeper, Session
 from ._wire import log
 
 RECEIVERS_MAX = 8
@@ -58,7 +59,8 @@ class Worker:
         self._concurrency = sum(slots.size for slots in {feed.slots for feed in feeds})
         self._board: Board | None = None
         self._unanswered = self._begun = 0
-        self._busy_at = 0.0
+        self._busy_at = -math.inf
+        self._empty_at = dict.fromkeys(self._sessions, -math.inf)
         self._attempts: dict[Key, Attempt] = {}
         self._feed_of: dict[Key, Feed] = {}
         self._early_stops: dict[Key, StopReason] = {}
@@ -87,6 +89,12 @@ class Worker:
         elif self._attempts:
             log.warning("finishing the running jobs; interrupt again to stop them")
         self._was_interrupted = True
+        self._drain()
+
+    def hang_up(self) -> None:
+        """This is no interrupt, since SIGHUP may come twice, or together with SIGTERM."""
+        if self._attempts and not self._is_draining:
+            log.warning("finishing the running jobs after SIGHUP")
         self._drain()
 
     def abort(self) -> None:
@@ -163,18 +171,27 @@ class Worker:
         for session, slots in self._receiver.slots_by_session.items():
             for _ in range(min(math.ceil(slots.size / RECEIVE_JOBS), RECEIVERS_MAX)):
                 self._spawn(self._receiver.run(session))
-        if self._limits.max_idle is not None:
+        if self._limits.max_idle == 0:
+            self._receiver.on_empty = self._drain_if_empty
+        elif self._limits.max_idle is not None:
             self._spawn(self._drain_when_idle(self._limits.max_idle))
 
     async def _drain_when_idle(self, max_idle: float) -> None:
-        self._busy_at = self.loop.time()
+        self._busy_at = time.monotonic()
         while (rest := max_idle if self._attempts else self._idle_rest(max_idle)) > 0:
             await asyncio.sleep(rest)
         log.info("the worker ends after %g s without a job", max_idle)
         self._drain()
 
     def _idle_rest(self, max_idle: float) -> float:
-        return self._busy_at + max_idle - self.loop.time()
+        return self._busy_at + max_idle - time.monotonic()
+
+    def _drain_if_empty(self, session: Session, began_at: float) -> None:
+        """Only polls that began after the last job count, since that may have sent another."""
+        self._empty_at[session] = began_at
+        if not self._attempts and min(self._empty_at.values()) > self._busy_at:
+            log.info("the worker ends, because its queues have no job for it")
+            self._drain()
 
     def _begin(self, feed: Feed, message: Message) -> None:
         self._begun += 1
@@ -202,7 +219,7 @@ class Worker:
             if self._attempts.get(key) is attempt:
                 del self._attempts[key], self._feed_of[key]
             if not self._attempts:
-                self._busy_at = self.loop.time()
+                self._busy_at = time.monotonic()
                 if self._begun == self._limits.max_jobs:
                     self._drain()
             self._end_if_drained()
