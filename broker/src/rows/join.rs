@@ -68,6 +68,9 @@ pub(crate) struct JoinRow {
     /// Whether the results have exceeded their bound.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_too_large: bool,
+    /// Whether ids with this prefix may still prove to be another job's. No child is sent so long.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unclaimed: bool,
 }
 
 /// The contents of one part. Of two ends of a child, that in the later part counts.

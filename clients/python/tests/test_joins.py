@@ -104,6 +104,48 @@ def test_a_redrive_runs_only_the_failed_child(site):
     assert run.result(0) == [0, 1, 2] and sorted(begun) == [0, 1, 1, 2]
 
 
+def namesakes(site):
+    """Starts a parent with one id in each of two queues, whose children share a third."""
+    queues = [site.queue(name) for name in ("invoices", "shipping", "parts")]
+    echo = echo_on(queues[2])
+
+    def total(job, numbers: list[int]) -> int:
+        return sum(results(job.gather("parts", [echo.call(number) for number in numbers])))
+
+    first, second = (queue.job(total).options(id="order") for queue in queues[:2])
+    return queues, echo, [first.send([1, 2]), second.send([100, 200])]
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_parents_with_one_id_get_their_own_results(stack, tmp_path, brokers):
+    site = Cluster(stack, tmp_path, brokers=brokers)
+    queues, _, runs = namesakes(site)
+    for queue in queues:
+        site.work(queue)
+    assert [run.result(LIMIT_S) for run in runs] == [3, 300]
+
+
+def test_a_parent_does_not_take_the_children_of_one_that_has_ended(site):
+    (invoices, shipping, parts), echo, runs = namesakes(site)
+    site.work(parts)
+    site.work(invoices)
+    assert runs[0].result(LIMIT_S) == 3
+    site.work(shipping)
+    assert runs[1].result(LIMIT_S) == 300
+    assert echo.get("order/parts/0").result(0) == 1
+
+
+def test_a_cancel_spares_the_children_of_a_parent_with_the_same_id(site):
+    (invoices, shipping, parts), echo, runs = namesakes(site)
+    invoices.drain()
+    shipping.drain()
+    runs[0].cancel()
+    reaches(echo.get("order/parts/1"), "cancelled")
+    site.work(parts)
+    site.work(shipping)
+    assert runs[1].result(LIMIT_S) == 300
+
+
 def test_a_parent_that_died_in_mid_send_sends_the_rest(site, monkeypatch):
     monkeypatch.chdir(site.folder)
     app.leaf.options(id="parent/leaves/0").send(0)
@@ -311,12 +353,15 @@ def test_plain_calls_are_checked_before_any_child_is_sent(site):
         ("joins/a%20b", {}, 400),
         ("joins/a", {"children": [good, {"body": "x", "messageId": "own"}]}, 400),
         ("joins/a", {"children": [good, {"body": "x", "messageGroup": "k"}]}, 400),
+        ("joins/a", {"children": [good | {"properties": {"uniqueKey": "u"}}]}, 400),
         ("joins/a", {"children": [good], "queue": "misspelt"}, 404),
         ("joins/a", {"children": [good], "count": 2_000_000}, 400),
         ("joins/a", {"children": [good], "count": 2}, 200),
         ("nack", {"until": {"children": ["a"]}}, 400),
     ]:
         assert lease(site, path, fields, handle)[0] == status, (path, fields)
+    refusal = lease(site, "joins/a", {"children": [good], "queue": "%DLQ%k"}, handle)
+    assert refusal[0] == 400 and "escape" not in str(refusal[1])
     assert not site.counts()["waiting"]
     rest = {"children": [good], "count": 2, "first": 1}
     assert lease(site, "joins/a", rest, handle)[1]["state"] == "waiting"

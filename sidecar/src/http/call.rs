@@ -107,7 +107,7 @@ impl Call<'_> {
 
     /// Returns a job queue that the body names, under its name on the brokers.
     pub(super) fn queue(&self, name: &str) -> Result<String, Failure> {
-        let queue = self.resolve(name, ResourceKind::Topic)?;
+        let queue = self.other_topic(name)?;
         check_name(&queue).map_err(Failure::invalid)?;
         Ok(queue)
     }

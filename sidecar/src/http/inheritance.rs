@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use siphasher::sip::SipHasher13;
-use waybill_protocol::internal::job_queue::TENANT;
+use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
 use waybill_protocol::internal::joins::{PARENT, child_id, parent_name};
 use waybill_protocol::internal::unfinished::DEPTH;
 use waybill_protocol::job::{TRACEPARENT, TRACESTATE};
@@ -54,7 +54,10 @@ impl Parent<'_> {
 
     /// Gives a child its id, and what it does not state itself.
     pub(super) fn bequeath(&self, index: u32, child: &mut Message) -> Result<(), Failure> {
-        if child.message_id.is_some() || child.unique_key.is_some() {
+        // The property of that name has the same effect as the field.
+        let has_unique_key = child.unique_key.is_some()
+            || child.properties.as_ref().is_some_and(|own| own.contains_key(UNIQUE_KEY));
+        if child.message_id.is_some() || has_unique_key {
             return Err(Failure::invalid(
                 "a child is sent once under an id from its parent; leave out messageId and uniqueKey",
             ));
@@ -76,7 +79,9 @@ impl Parent<'_> {
         let own = child.properties.get_or_insert_default();
         own.insert(PARENT.to_owned(), parent_name(self.queue, self.id));
         own.insert(DEPTH.to_owned(), (depth.min(DEPTH_MAX - 1) + 1).to_string());
-        if !blocked.is_empty() {
+        if blocked.is_empty() {
+            own.remove(BLOCKED_KEYS);
+        } else {
             own.insert(BLOCKED_KEYS.to_owned(), blocked.join(" "));
         }
         let mut inherited = vec![(TENANT, self.property(TENANT))];

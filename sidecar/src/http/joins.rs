@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 use waybill_protocol::internal::joins::{
-    CheckpointJoin, JoinPart, JoinStage, JoinStep, JoinView, SendObstacle, check_name,
+    CheckpointJoin, JoinPart, JoinStage, JoinStep, JoinView, SendObstacle, check_name, child_id,
     split_namespace,
 };
 use waybill_protocol::job::{DeliveryToken, TRACEPARENT};
@@ -62,7 +62,7 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
         && Instant::now() < until
         && let JoinStage::Sends { calls, end, once } = &mut view.stage
     {
-        let sent = join.send(&view.queue, std::mem::take(calls), *once).await;
+        let sent = join.send(&view.queue, &view.prefix, std::mem::take(calls), *once).await;
         has_repeats |= sent.has_repeats;
         let (next, problem) = sent.failure.unzip();
         obstacle = problem.as_ref().and_then(obstacle_of);
@@ -74,7 +74,7 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
             return Err(problem.into());
         }
     }
-    // These children may have ended before their join was stored.
+    // An earlier run or an older library has sent these, and they may have ended unheard.
     if has_repeats {
         view = join.step(JoinStep::Read { from: 0 }).await?;
     }
@@ -256,7 +256,13 @@ impl JoinCall<'_> {
         Ok(message)
     }
 
-    async fn send(&self, queue: &str, calls: Vec<(u32, Value)>, once: bool) -> SentChildren {
+    async fn send(
+        &self,
+        queue: &str,
+        prefix: &str,
+        calls: Vec<(u32, Value)>,
+        once: bool,
+    ) -> SentChildren {
         let indexes = Vec::from_iter(calls.iter().map(|(index, _)| *index));
         let Some(&first) = indexes.first() else { return SentChildren::default() };
         let sending = async {
@@ -264,10 +270,12 @@ impl JoinCall<'_> {
             let caller = self.call.caller();
             core.admit_children(&caller, queue).await?;
             let mut messages = Vec::with_capacity(calls.len());
-            for (_, call) in calls {
+            for (index, call) in calls {
                 let child = serde_json::from_value(call).map_err(|_| Problem::Defect)?;
                 let message = self.message(queue, child).map_err(|_| Problem::Defect)?;
-                messages.push(NewMessage { is_once: once, ..message });
+                // A call has the plain id, which may have proved to be another job's.
+                let message_id = child_id(prefix, index);
+                messages.push(NewMessage { message_id, is_once: once, ..message });
             }
             core.send_each(&caller, queue, messages).await
         };
@@ -284,7 +292,8 @@ impl JoinCall<'_> {
         view: JoinView,
         obstacle: Option<SendObstacle>,
     ) -> Result<JoinAnswer, Failure> {
-        let JoinView { queue, count, ended, stage, .. } = view;
+        let JoinView { queue, count, ended, stage, obstacle: at_broker, .. } = view;
+        let obstacle = obstacle.or(at_broker);
         let shown = split_namespace(&queue).1;
         let mut answer =
             JoinAnswer { queue: shown.to_owned(), count, ended, ..JoinAnswer::default() };

@@ -1,8 +1,10 @@
 //! Jobs that wait for their children: JOIN_CHILDREN from sidecars, and SHARE_JOINS between brokers.
 //!
+//! - `claim`: asks all brokers whether the ids for new children are free
 //! - `survey`: reads the states of children at all brokers
 //! - `watch`: the tasks that send hints, read children, wake parents and pass cancels on
 
+mod claim;
 mod survey;
 mod watch;
 
@@ -64,6 +66,9 @@ async fn take_step(
     let (key, replacement) = core.manage.step_join(&parent, (topic, name), step)?;
     if let Some(commit) = replacement {
         commit.await?;
+    }
+    if let Some(key) = &key {
+        claim::advance(broker, &core, key).await?;
     }
     // A failed child may have been redriven, which sends no hint.
     if let (Some(key), Some(0)) = (key, from) {
@@ -128,6 +133,12 @@ pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
             }
         }
         PeerMessage::Cancel(children) => core.manage.cancel_children(&children).await?,
+        PeerMessage::Claim(from, ids) => {
+            // A broker may have reached itself under another address.
+            if from != broker.name() && core.manage.has_rival_join(&ids, None) {
+                answer.ext.set(claim::TAKEN, "true");
+            }
+        }
         PeerMessage::Transfer(shipment) => core.manage.store_join(*shipment).await?,
     }
     Ok(answer)

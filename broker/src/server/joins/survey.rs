@@ -146,6 +146,13 @@ async fn read_some(
     Ok(())
 }
 
+/// Returns whether a job has the id of any of these children. A silent broker may leave that open.
+pub(super) async fn has_any_job(broker: &Broker, core: &Core, children: &[Child]) -> Option<bool> {
+    let (answers, are_all) = ask(broker, core, children).await;
+    let is_found = answers.iter().any(|about| about.is_pending || !about.ends.is_empty());
+    if is_found || are_all { Some(is_found) } else { None }
+}
+
 /// Returns the answers for each child, and whether all brokers have answered.
 async fn ask(broker: &Broker, core: &Core, children: &[Child]) -> (Vec<Answers>, bool) {
     let mut answers = Vec::from_iter(children.iter().map(|_| Answers::default()));

@@ -137,6 +137,9 @@ pub struct JoinView {
     pub count: u32,
     /// The number of those that have ended.
     pub ended: u32,
+    /// Why the broker holds back all children for now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<SendObstacle>,
     /// What is to be done next.
     pub stage: JoinStage,
 }

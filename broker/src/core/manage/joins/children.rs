@@ -31,7 +31,7 @@ pub(crate) enum ChildFinding {
     Unknown,
 }
 
-fn child(key: &JoinKey, of: &Join, index: u32) -> Child {
+pub(super) fn child(key: &JoinKey, of: &Join, index: u32) -> Child {
     Child {
         join: key.clone(),
         index,

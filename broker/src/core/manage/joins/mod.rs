@@ -2,16 +2,19 @@
 //!
 //! - `steps`: the requests of a parent's worker
 //! - `parts`: stores and reads calls and ends
+//! - `claims`: finds ids for the children that no other job has
 //! - `children`: which children to look at, and what follows from their states
 //! - `parents`: wakes them, cancels their children, and forgets them
 //!
 //! # Rules
 //! - All calls of a join are stored before its first child is sent. From then on, it is fixed.
+//! - The ids of its children are claimed, durably, before the first is sent.
 //! - A child's end is copied at once, and kept until the parent has succeeded or is cancelled, or
 //!   its dead letter is gone.
 //! - Condition and lease meet under the ledger's lock, after each change of either.
 
 mod children;
+mod claims;
 mod parents;
 mod parts;
 mod steps;
@@ -21,6 +24,7 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody};
 
 pub(crate) use self::children::{Child, ChildFinding};
+pub(crate) use self::claims::{ClaimFinding, ClaimedIds};
 use self::parents::CancelledChildren;
 pub(crate) use self::parents::CancelledParent;
 use super::transfer::JoinShipment;
@@ -36,6 +40,8 @@ pub(crate) enum PeerMessage {
     Cancel(CancelledChildren),
     /// The parent of this join is about to arrive.
     Transfer(Box<JoinShipment>),
+    /// A join at the broker with this name wants these ids. The response says if one here has them.
+    Claim(String, ClaimedIds),
 }
 
 impl JsonBody for PeerMessage {}

@@ -151,7 +151,7 @@ impl Manager {
         let parent = table.parents.get(&number)?.row.cancelled_as.clone()?;
         let rest = (number, pass.join.clone())..(number + 1, String::new());
         for ((_, name), open) in table.joins.range(rest) {
-            if !open.has_begun() && open.row.sent == 0 {
+            if open.row.is_unclaimed || (!open.has_begun() && open.row.sent == 0) {
                 continue;
             }
             let from = if *name == pass.join { pass.from } else { 0 };

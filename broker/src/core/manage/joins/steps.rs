@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::joins::{
-    AWAITED_MAX, CHILDREN_MAX, Condition, JOINS_MAX, JoinPart, JoinStage, JoinStep, JoinView,
-    check_name, child_id,
+    AWAITED_MAX, CHILDREN_MAX, CheckpointJoin, Condition, JOINS_MAX, JoinPart, JoinStage, JoinStep,
+    JoinView, check_name, child_id,
 };
 use waybill_protocol::job::CHECKPOINT;
 use waybill_protocol::message::{peek_properties, properties};
@@ -37,6 +37,14 @@ pub(crate) struct ParentDelivery {
 impl ParentDelivery {
     fn job(&self) -> Job {
         (self.delivery.queue, self.delivery.offset)
+    }
+
+    /// Returns whether this is the parent that has left its place, and not a new job with its id.
+    ///
+    /// Only a transfer, whose row has no place yet, and a redrive give a job another place.
+    fn continues(&self, earlier: &ParentRow) -> bool {
+        earlier.job.is_none()
+            || properties::get(&self.properties, properties::ORIGIN_GROUP).is_some()
     }
 }
 
@@ -100,6 +108,7 @@ impl Manager {
         let mut number = table.at(of.job(delivery.queue, delivery.offset));
         if number.is_none()
             && let Some(earlier) = table.displaced(of.group, id, &ledger)
+            && table.parents.get(&earlier).is_some_and(|known| parent.continues(&known.row))
         {
             self.state.store.admit(Admit::State)?;
             let mut batch = Batch::new();
@@ -131,7 +140,12 @@ impl Manager {
         match (step, key.as_ref()) {
             (JoinStep::Begin { queue, count, sent }, _) if !has_begun => {
                 let prefix = prefix_of(&parent.id, name);
-                let row = JoinRow { queue, prefix, count, sent, ..JoinRow::default() };
+                // A library of 0.4.0 notes a join before it sends children under the plain ids.
+                let checkpoint = self.checkpoint_of(parent)?.unwrap_or_default();
+                let is_unclaimed =
+                    sent == 0 && !CheckpointJoin::all_in(&checkpoint).contains_key(name);
+                let row =
+                    JoinRow { queue, prefix, count, sent, is_unclaimed, ..JoinRow::default() };
                 let replaces = key.as_ref().is_some_and(|key| table.joins.contains_key(key));
                 let key = self.begin_join(&mut table, (parent, number), name, row)?;
                 let durable = if replaces { Some(self.state.store.barrier()) } else { None };
@@ -165,6 +179,11 @@ impl Manager {
             _ => {}
         }
         Ok((key, None))
+    }
+
+    fn checkpoint_of(&self, parent: &ParentDelivery) -> Result<Option<String>, BrokerError> {
+        let noted = parent.of.notes.read(&self.state.store, parent.job())?.checkpoint;
+        Ok(noted.or_else(|| properties::get(&parent.properties, CHECKPOINT).map(str::to_owned)))
     }
 
     fn begin_join(
@@ -215,6 +234,10 @@ impl Manager {
             let contents = self.plan_view(&mut table, (parent, &key), from)?;
             if let Some(known) = table.joins.get(&key) {
                 view.queue.clone_from(&known.row.queue);
+                view.prefix.clone_from(&known.row.prefix);
+                if known.row.is_unclaimed {
+                    view.obstacle = known.stall.as_ref().map(|stall| stall.obstacle.clone());
+                }
                 view.count = known.row.count;
                 view.ended = known.ended();
             }
@@ -249,15 +272,19 @@ impl Manager {
         let name = &key.1;
         let Some(known) = table.joins.get_mut(key).filter(|known| known.has_begun()) else {
             let stored = table.joins.get(key).map_or(0, |known| known.row.stored);
-            let noted = parent.of.notes.read(&self.state.store, parent.job())?.checkpoint;
-            let brought = || properties::get(&parent.properties, CHECKPOINT).map(str::to_owned);
             return Ok(Contents::Nothing(JoinStage::Calls {
                 stored,
                 id: parent.id.clone(),
                 properties: parent.properties.clone(),
-                checkpoint: noted.or_else(brought),
+                checkpoint: self.checkpoint_of(parent)?,
             }));
         };
+        if known.row.is_unclaimed {
+            // The step that follows these sends goes on with the claim of a wide join.
+            let no_sends = JoinStage::Sends { calls: Vec::new(), end: 0, once: true };
+            let stage = if known.stall.is_some() { JoinStage::Ends } else { no_sends };
+            return Ok(Contents::Nothing(stage));
+        }
         if known.row.is_too_large {
             return Ok(Contents::Nothing(JoinStage::Failed(format!(
                 "the results of join {name} are too large to keep: a join has up to {} MiB; store \

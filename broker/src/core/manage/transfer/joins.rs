@@ -142,7 +142,8 @@ impl Manager {
             // After an aborted transfer, the parent may have run on at its old broker.
             let earlier = table.joins.get_mut(&key);
             let earlier = earlier
-                .filter(|known| known.row.queue == row.queue && known.row.count == row.count);
+                .filter(|known| known.row.queue == row.queue && known.row.count == row.count)
+                .filter(|known| known.row.prefix == row.prefix);
             if let Some(known) = earlier {
                 // These two describe the parts that have arrived here.
                 let stored = row.stored.max(known.row.stored);

@@ -23,8 +23,19 @@ pub(in crate::core) fn prefix_of(parent_id: &str, name: &str) -> String {
     if prefix.len() <= PREFIX_BYTES_MAX {
         return prefix;
     }
+    hash_of(&prefix, 16)
+}
+
+/// Returns a prefix for a join whose plain ids are taken. No other join may have this `origin`.
+///
+/// The name of a join cannot contain `~`, so this is never the plain prefix of another.
+pub(in crate::core) fn other_prefix_of(parent_id: &str, name: &str, origin: &str) -> String {
+    prefix_of(parent_id, &format!("{name}~{}", hash_of(origin, 8)))
+}
+
+fn hash_of(text: &str, bytes: usize) -> String {
     let mut hash = String::new();
-    for byte in digest(&SHA256, prefix.as_bytes()).as_ref().iter().take(16) {
+    for byte in digest(&SHA256, text.as_bytes()).as_ref().iter().take(bytes) {
         _ = write!(hash, "{byte:02x}");
     }
     hash
@@ -50,6 +61,8 @@ pub(in crate::core) struct Join {
     pub(in crate::core) stall: Option<Box<Stall>>,
     /// Whether a read has left out children that were being sent, and so may have ended unheard.
     pub(in crate::core) is_partly_read: bool,
+    /// While its ids are unclaimed: the number of those, from the first, that no job has.
+    pub(in crate::core) free_ids: u32,
 }
 
 #[derive(Debug, Clone)]

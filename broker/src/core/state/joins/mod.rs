@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use self::copies::Copies;
 pub(crate) use self::copies::{COPY_MS, PeerAnswers};
 pub(crate) use self::join::kind_of;
-pub(in crate::core) use self::join::{Join, prefix_of};
+pub(in crate::core) use self::join::{Join, other_prefix_of, prefix_of};
 pub(crate) use self::table::JoinKey;
 pub(in crate::core) use self::table::{CancelPass, JoinTable};
 

@@ -178,6 +178,37 @@ impl JoinTable {
         self.joins.insert(key, Join { row, ..Join::default() });
     }
 
+    /// Gives the children of a join other ids.
+    pub(in crate::core) fn set_prefix(&mut self, key: &JoinKey, prefix: String) {
+        let Some(renamed) = self.joins.get_mut(key) else { return };
+        let earlier = std::mem::replace(&mut renamed.row.prefix, prefix.clone());
+        self.by_prefix.remove(&(earlier, key.clone()));
+        self.by_prefix.insert((prefix, key.clone()));
+    }
+
+    /// Returns whether a join other than `own` has or claims the ids with a prefix in a queue.
+    pub(in crate::core) fn has_rival(
+        &self,
+        queue: &str,
+        prefix: &str,
+        own: Option<&JoinKey>,
+    ) -> bool {
+        let from = (prefix.to_owned(), (0, String::new()));
+        for (_, key) in self.by_prefix.range(from..).take_while(|(other, _)| other == prefix) {
+            let Some(rival) = self.joins.get(key) else { continue };
+            // One that is about to arrive claims its ids when it runs, and may be the asker's copy.
+            let is_here = self.parents.get(&key.0).is_some_and(|parent| parent.row.job.is_some());
+            let is_claiming = rival.has_begun() && is_here;
+            if own != Some(key)
+                && rival.row.queue == queue
+                && (is_claiming || !rival.row.is_unclaimed)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
     pub(in crate::core) fn save_join(&self, key: &JoinKey, batch: &mut Batch) {
         if let Some(saved) = self.joins.get(key) {
             batch.put(Keyspace::Meta, &join::key(key.0, &key.1), &join::encode(&saved.row));
@@ -221,6 +252,7 @@ impl JoinTable {
         for (_, key) in self.by_prefix.range(from..).take_while(|(other, _)| other == prefix) {
             let Some(waiting) = self.joins.get(key) else { continue };
             if waiting.row.queue == queue
+                && !waiting.row.is_unclaimed
                 && index < waiting.row.count
                 && !waiting.has_succeeded(index)
                 && !self.cancels.contains_key(&key.0)

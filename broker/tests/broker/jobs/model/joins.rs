@@ -559,3 +559,24 @@ async fn a_parent_waits_on_after_a_scale_down_and_starts_only_at_its_childs_end(
     assert!(matches!(stage, JoinStage::Over { .. }), "{stage:?}");
     tasks.abort();
 }
+
+#[tokio::test]
+async fn a_new_job_with_the_id_of_a_failed_parent_gets_children_of_its_own() {
+    let rig = Rig::new();
+    create_queues(&rig).await;
+    let failed = send_family(&rig, "root", 1).await;
+    take_step(&rig, &failed, 0, JoinStep::Sent { sent: 1, obstacle: None }).await;
+    settle(&rig, &failed, JobOutcome::Fail.into()).await;
+    send_to(&rig, PARENTS, "root", &[]).await;
+    let got = rig.pop(PARENTS, PARENTS, 1, MINUTE).await.pop().unwrap();
+    let begin = JoinStep::Begin { queue: CHILDREN.to_owned(), count: 1, sent: 0 };
+    take_step(&rig, &got, 0, begin).await;
+    let calls = JoinPart::Calls { first: 0, end: 1, calls: vec![json!({})] };
+    take_step(&rig, &got, 0, JoinStep::Store(calls)).await;
+    let read = || JoinAction::Step("0".to_owned(), JoinStep::Read { from: 0 });
+    let view: JoinView = act(&rig, &got, read()).await.json().unwrap();
+    assert!(view.prefix.starts_with("root/0~"), "{view:?}");
+    let rig = rig.reopen();
+    let again: JoinView = act(&rig, &got, read()).await.json().unwrap();
+    assert_eq!(again.prefix, view.prefix);
+}
