@@ -53,6 +53,9 @@ pub(crate) struct ScheduleRow {
     /// The planned times whose jobs gave way to a new definition, once for each such job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<i64>,
+    /// Up to this time, its jobs in another queue have the ids that a library of 0.4.0 gives them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) plain_until_ms: Option<i64>,
 }
 
 /// Returns the key of a schedule, or for the empty name that of the role.

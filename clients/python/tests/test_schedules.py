@@ -97,6 +97,13 @@ def test_any_process_manages_schedules_without_a_worker(site):
     assert refusal.value.code == "SCHEDULE_NOT_FOUND"
 
 
+def test_the_answer_to_a_change_names_the_function(site):
+    echo = echo_on(queue := site.queue())
+    made = queue.schedules.put("s", DAILY, echo.options(expires=3600).call(1))
+    answers = [made, queue.schedules.pause("s"), queue.schedules.resume("s")]
+    assert [answer.function for answer in answers] == ["echo"] * 3
+
+
 def test_a_scheduled_job_has_the_settings_of_its_function(site):
     queue = site.queue(retries=5, retry_delay=30, job_timeout=60)
     fails = queue.job(name="fails", retries=1)(lambda job: 1 / 0)

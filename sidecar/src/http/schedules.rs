@@ -44,7 +44,14 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
         _ => audit::record_as(call, &request.summary(), asking, |_| true).await?,
     };
     let ScheduleAnswer { schedules, next, changed, job_id, warnings } = answer;
-    let mut schedules = schedules.into_iter().map(|one| to_wire(one, request.is_read()));
+    let changed_job = job_after_change(call, &queue, &request).await;
+    let has_job = request.is_read() || changed_job.is_some();
+    let mut schedules = schedules.into_iter().map(|mut one| {
+        if let Some(job) = &changed_job {
+            one.definition.job.clone_from(job);
+        }
+        to_wire(one, has_job)
+    });
     Ok(match kind {
         ScheduleCall::List => json(&ScheduleList { schedules: schedules.collect(), next }),
         ScheduleCall::Declare => json(&DeclarationAnswer { warnings }),
@@ -57,6 +64,29 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
             json(&schedules.next().ok_or(Problem::Defect)?)
         }
     })
+}
+
+/// Returns the job for the answer to a change, if the caller has stated it or may read it.
+///
+/// The broker leaves it out, because a change takes only the permission to send.
+async fn job_after_change(
+    call: &Call<'_>,
+    queue: &str,
+    change: &ScheduleRequest,
+) -> Option<JobTemplate> {
+    let name = match change {
+        ScheduleRequest::Put { schedule, .. } => return Some(schedule.definition.job.clone()),
+        ScheduleRequest::Pause { name, .. } => name.clone(),
+        _ => return None,
+    };
+    let caller = call.caller();
+    if !call.core.shows_schedules(&caller, queue) {
+        return None;
+    }
+    let read = ScheduleRequest::Get { name };
+    // The change has succeeded, whatever becomes of this read.
+    let answer = Box::pin(call.core.ask_schedules(&caller, queue, &read)).await.ok()?;
+    answer.schedules.into_iter().next().map(|schedule| schedule.definition.job)
 }
 
 fn request(
@@ -127,7 +157,7 @@ fn declared(
         timezone: timezone.unwrap_or_else(|| DEFAULT_TIMEZONE.to_owned()),
         overlap: overlap.unwrap_or_default(),
         missed: missed.unwrap_or_default(),
-        job: template(job.unwrap_or_default())?,
+        job: template(job.unwrap_or_default(), call.core.clock.now_ms())?,
         target: None,
     };
     let sidecar_timeout_ms = Some(call.core.config.get().renew_max_time_ms);
@@ -135,13 +165,13 @@ fn declared(
 }
 
 /// Interprets a job as a send does, except for the times that count from each send.
-fn template(mut job: Message) -> Result<JobTemplate, Failure> {
+fn template(mut job: Message, now_ms: i64) -> Result<JobTemplate, Failure> {
     if job.message_id.is_some() || job.once.is_some() || job.lite_topic.is_some() {
         return Err(Failure::invalid(
             "a schedule gives each job an id; leave out messageId, once and liteTopic",
         ));
     }
-    NewJob::new(job.clone(), 0).map_err(Failure::invalid)?;
+    NewJob::new(job.clone(), now_ms).map_err(Failure::invalid)?;
     let mut template = JobTemplate {
         delay_ms: job.delay_ms.take(),
         deliver_at: job.deliver_at.take(),
@@ -153,7 +183,7 @@ fn template(mut job: Message) -> Result<JobTemplate, Failure> {
         ..JobTemplate::default()
     };
     let has_body = job.body.is_some() || job.body_base64.is_some();
-    let message = NewJob::new(job, 0).map_err(Failure::invalid)?.message;
+    let message = NewJob::new(job, now_ms).map_err(Failure::invalid)?.message;
     if has_body {
         template.set_body(&message.body);
     }

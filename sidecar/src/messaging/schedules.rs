@@ -27,6 +27,12 @@ impl From<BackendError> for ScheduleProblem {
 }
 
 impl Messaging {
+    /// Returns whether a caller may read the schedules of a queue.
+    pub(crate) fn shows_schedules(&self, caller: &Caller, queue: &str) -> bool {
+        let mut needed = Operation::ReadJobs.needs(queue, queue);
+        needed.all(|need| self.access.allows(&caller.identity, need))
+    }
+
     pub(crate) async fn ask_schedules(
         &self,
         caller: &Caller,

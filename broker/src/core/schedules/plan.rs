@@ -35,6 +35,7 @@ pub(crate) fn create(definition: Definition, owner: Owner, now_ms: i64) -> Sched
         last_job: None,
         unattended: Vec::new(),
         replaced: Vec::new(),
+        plain_until_ms: None,
     }
 }
 
@@ -74,6 +75,11 @@ pub(crate) fn wake_ms(row: &ScheduleRow, calendar: &Calendar, now_ms: i64) -> Op
     let next_ms = if row.paused { None } else { calendar.next(row.after_ms) };
     let oldest = if row.definition.missed == Missed::None { row.unattended.first() } else { None };
     next_ms.into_iter().chain(oldest.map(|time| too_late_ms(row, *time))).min()
+}
+
+/// Returns whether a clock that was ahead has already dealt with the schedule's next time.
+pub(crate) fn awaits_clock(after_ms: i64, calendar: &Calendar, now_ms: i64) -> bool {
+    after_ms > now_ms && calendar.next(now_ms).is_some_and(|next_ms| next_ms <= after_ms)
 }
 
 /// Returns the times after `after_ms` and up to `now_ms` that get a job.

@@ -1,7 +1,8 @@
 //! Builds the job of a planned time, and checks that a definition gives valid jobs. Pure.
 
 use waybill_protocol::expiry::DEADLINE;
-use waybill_protocol::internal::job_queue::{DELAY_MAX_MS, UNIQUE_KEY};
+use waybill_protocol::internal::job_queue::{DELAY_MAX_MS, UNIQUE_KEY, UNIQUE_UNTIL};
+use waybill_protocol::internal::joins::split_namespace;
 use waybill_protocol::internal::schedules::{Definition, Overlap, TICK_PROPERTY};
 use waybill_protocol::message::properties;
 
@@ -9,21 +10,32 @@ use super::calendar::time_text;
 use crate::core::append::request::OutgoingMessage;
 use crate::rows::schedule::ScheduleRow;
 
-/// Returns the id of a planned time's job. The libraries of 0.4.0 give it the same.
+/// Returns the name of a schedule of `queue` in the id and the unique key of a time's job.
+///
+/// Where the jobs of several queues' schedules meet, the name alone does not tell them apart.
+pub(crate) fn name_in_job(queue: &str, name: &str, row: &ScheduleRow, time_ms: i64) -> String {
+    let is_own = row.definition.target.as_deref().is_none_or(|target| target == queue);
+    if is_own || row.plain_until_ms.is_some_and(|until_ms| time_ms <= until_ms) {
+        return name.to_owned();
+    }
+    format!("{}/{name}", split_namespace(queue).1)
+}
+
+/// Returns the id of a planned time's job. With a plain name, it is that of 0.4.0's libraries.
 pub(crate) fn job_id(name: &str, time_ms: i64) -> String {
     format!("cron/{name}/{}", time_text(time_ms))
 }
 
 /// Like [`job_id`], with a number added if the job replaces a cancelled one, which keeps its id.
-pub(crate) fn current_id(name: &str, row: &ScheduleRow, time_ms: i64) -> String {
-    let id = job_id(name, time_ms);
+pub(crate) fn current_id(queue: &str, name: &str, row: &ScheduleRow, time_ms: i64) -> String {
+    let id = job_id(&name_in_job(queue, name, row, time_ms), time_ms);
     match row.replaced.iter().filter(|time| **time == time_ms).count() {
         0 => id,
         earlier => format!("{id}/{}", earlier + 1),
     }
 }
 
-/// Builds a job that is sent at `now_ms`.
+/// Builds a job that is sent at `now_ms`. `name` is that of [`name_in_job`].
 ///
 /// # Errors
 /// The text says what is wrong with the definition.
@@ -104,6 +116,8 @@ pub(crate) fn check(definition: &Definition, is_ordered: bool) -> Result<(), Str
         "a key cannot be empty or contain a space"
     } else if definition.overlap == Overlap::Skip && job.properties.contains_key(UNIQUE_KEY) {
         "the overlap skip gives each job a unique key; leave out one of the two"
+    } else if definition.overlap == Overlap::Skip && job.properties.contains_key(UNIQUE_UNTIL) {
+        "the overlap skip keeps its key until a job has ended; leave out WAYBILL_UNIQUE_UNTIL"
     } else {
         return Ok(());
     };

@@ -170,10 +170,13 @@ async fn withdraw_unattended(
     if times.is_empty() {
         return times;
     }
-    let ids = Vec::from_iter(times.iter().map(|time| template::current_id(name, row, *time)));
+    let ids = Vec::from_iter(
+        times.iter().map(|time| template::current_id(queue.name(), name, row, *time)),
+    );
     let states = jobs::find(queue.broker, jobs::target(queue, &row.definition), ids, true).await;
     times.retain(|time| {
-        states.get(&template::current_id(name, row, *time)) == Some(&JobState::Cancelled)
+        states.get(&template::current_id(queue.name(), name, row, *time))
+            == Some(&JobState::Cancelled)
     });
     times
 }

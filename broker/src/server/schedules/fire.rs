@@ -12,8 +12,8 @@ use waybill_protocol::internal::schedules::LastJob;
 use waybill_protocol::job::JobState;
 use waybill_store::Admit;
 
-use super::Queue;
 use super::jobs::{self, Destination, Router};
+use super::{Queue, old_ticks};
 use crate::core::OutgoingMessage;
 use crate::core::schedules::calendar::{Calendars, time_text};
 use crate::core::schedules::plan::{self, Firing};
@@ -21,6 +21,8 @@ use crate::core::schedules::template;
 use crate::error::BrokerError;
 use crate::server::send_once::planned::SentJob;
 
+/// Why a schedule in code sends no more jobs, until it is replaced or deleted.
+pub(super) const ABANDONED: &str = "the queue's workers no longer have this schedule in their code";
 /// The schedules, or jobs, and the bytes of their rows after which a round ends.
 const ROUND_JOBS: usize = 1_000;
 const ROUND_BYTES: usize = 1024 * 1024;
@@ -84,26 +86,31 @@ impl Round {
     ) -> Result<(), BrokerError> {
         // The time stays due, and gets its job if a worker confirms the schedule after all.
         if queue.table.index().is_abandoned(name, queue.broker.now()) {
-            let reason = "the queue's workers no longer have this schedule in their code";
-            return Err(BrokerError::Illegal(reason.to_owned()));
+            return Err(BrokerError::Illegal(ABANDONED.to_owned()));
         }
         let missing = || BrokerError::Internal("the row of the schedule is missing".into());
-        let row = queue.table.read(name).await?.ok_or_else(missing)?;
+        let mut row = queue.table.read(name).await?.ok_or_else(missing)?;
         let bytes = queue.table.index().get(name).map_or(1, |entry| entry.bytes);
         let calendar = self.calendars.get(&row.definition.cron, &row.definition.timezone);
         let calendar = calendar.map_err(BrokerError::Illegal)?;
         let destination = self.router.route(queue, &row.definition).await?;
         let target = jobs::target(queue, &row.definition).to_owned();
+        if target != queue.name() {
+            let until_ms =
+                Box::pin(old_ticks::plain_until_ms(queue, name, &row, &calendar, now_ms)).await;
+            row.plain_until_ms = row.plain_until_ms.max(until_ms);
+        }
         let room_ms = jobs::room_ms(queue, &row.definition);
         let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {
-            let id = template::current_id(name, &firing.row, *time);
-            let job = template::job(name, &firing.row.definition, &id, *time, now_ms);
+            let id = template::current_id(queue.name(), name, &firing.row, *time);
+            let name_in_job = template::name_in_job(queue.name(), name, &firing.row, *time);
+            let job = template::job(&name_in_job, &firing.row.definition, &id, *time, now_ms);
             jobs.push(job.map_err(BrokerError::Illegal)?);
         }
         for time in &firing.withdrawn {
-            let id = template::current_id(name, &firing.row, *time);
+            let id = template::current_id(queue.name(), name, &firing.row, *time);
             self.withdrawn.entry(target.clone()).or_default().push(id);
         }
         self.jobs += jobs.len().max(firing.withdrawn.len());
@@ -126,7 +133,7 @@ async fn send(queue: &Queue<'_>, to: &Destination, bundle: Bundle) -> Result<(),
     for (name, Firing { times, skipped_from, mut row, .. }) in bundle.firings {
         let mut index = queue.table.index();
         for (tick, SentJob { id }) in times.into_iter().zip(results.by_ref()) {
-            if id == template::current_id(&name, &row, tick) {
+            if id == template::current_id(queue.name(), &name, &row, tick) {
                 index.outcomes.sent += 1;
                 row.last_job = Some(LastJob { message_id: id, tick, state: None });
             } else {

@@ -6,6 +6,7 @@
 //! - `requests`, `declare`: what the home does with a request
 //! - `fire`, `jobs`: sending the jobs that are due
 //! - `home`, `moves`: finding the home, choosing the first one, and moving to another
+//! - `old_ticks`: whether a library of 0.4.0 may send the same jobs
 //! - `peer`: SHARE_SCHEDULES, which brokers send to each other
 //! - `timer`: the periodic work
 
@@ -14,6 +15,7 @@ mod fire;
 mod home;
 mod jobs;
 mod moves;
+mod old_ticks;
 mod peer;
 mod requests;
 mod timer;

@@ -134,14 +134,16 @@ async fn pass_sent_times(
     let definition = &row.definition;
     let Ok(calendar) = calendars.get(&definition.cron, &definition.timezone) else { return };
     let times = plan::due(&calendar, definition.missed, row.after_ms, queue.date());
-    let ids = Vec::from_iter(times.iter().map(|time| template::current_id(name, row, *time)));
+    let ids = Vec::from_iter(
+        times.iter().map(|time| template::current_id(queue.name(), name, row, *time)),
+    );
     if ids.is_empty() {
         return;
     }
     let known = jobs::find_here(queue.broker, jobs::target(queue, definition), ids, false).await;
-    let sent = times
-        .iter()
-        .take_while(|time| known.contains_key(&template::current_id(name, row, **time)));
+    let sent = times.iter().take_while(|time| {
+        known.contains_key(&template::current_id(queue.name(), name, row, **time))
+    });
     row.after_ms = sent.last().copied().unwrap_or(row.after_ms);
 }
 

@@ -12,8 +12,9 @@ use waybill_protocol::internal::schedules::{
 use waybill_protocol::message::properties;
 use waybill_store::Admit;
 
+use super::fire::ABANDONED;
 use super::{Queue, Rejection, declare, jobs};
-use crate::core::schedules::calendar::{Calendar, Calendars};
+use crate::core::schedules::calendar::{Calendar, Calendars, time_text};
 use crate::core::schedules::{plan, template};
 use crate::error::BrokerError;
 use crate::limits;
@@ -154,7 +155,8 @@ async fn run(queue: &Queue<'_>, name: &str, id: &str) -> Result<ScheduleAnswer, 
         return Err(invalid("the id of a run cannot be empty, or begin with cron/".into()));
     }
     let now_ms = queue.date();
-    let job = template::job(name, &row.definition, id, now_ms, now_ms).map_err(invalid)?;
+    let name_in_job = template::name_in_job(queue.name(), name, &row, now_ms);
+    let job = template::job(&name_in_job, &row.definition, id, now_ms, now_ms).map_err(invalid)?;
     let sent = jobs::send_all(queue, &row.definition, vec![job]).await?;
     let job_id = sent.into_iter().next().map(|job| job.id);
     let changed = job_id.as_deref() == Some(id);
@@ -274,11 +276,21 @@ async fn existing(queue: &Queue<'_>, name: &str) -> Result<ScheduleRow, Rejectio
 
 fn view(queue: &Queue<'_>, name: &str, row: ScheduleRow, calendars: &mut Calendars) -> Schedule {
     let ScheduleRow { definition, owner, paused, after_ms, last_job, .. } = row;
-    let next = match calendars.get(&definition.cron, &definition.timezone) {
-        Ok(calendar) if !paused => calendar.times(after_ms).take(NEXT_TIMES).collect(),
-        _ => Vec::new(),
-    };
-    let error = queue.table.index().error(name);
+    let is_abandoned = queue.table.index().is_abandoned(name, queue.broker.now());
+    let mut error = queue.table.index().error(name);
+    let mut next = Vec::new();
+    if is_abandoned {
+        error = Some(ABANDONED.to_owned());
+    } else if !paused && let Ok(calendar) = calendars.get(&definition.cron, &definition.timezone) {
+        next.extend(calendar.times(after_ms).take(NEXT_TIMES));
+        if plan::awaits_clock(after_ms, &calendar, queue.date()) {
+            error = Some(format!(
+                "the broker's clock has gone back from {}; the schedule waits for that time, so \
+                 that no planned time gets two jobs",
+                time_text(after_ms)
+            ));
+        }
+    }
     Schedule { name: name.to_owned(), definition, owner, paused, next, last_job, error }
 }
 

@@ -252,3 +252,49 @@ async fn the_ticks_and_jobs_of_an_old_library_double_and_lose_no_time() {
     }
     assert_eq!(sent(&rig.broker), ["s/07:58", "s/07:59", "s/08:00", "s/08:01", "s/08:02"]);
 }
+
+#[tokio::test]
+async fn a_removed_schedule_shows_no_next_time() {
+    let rig = rig().await;
+    start(&rig, "old@1", vec![declared("s", minutely(Missed::Latest))]).await;
+    start(&rig, "new@2", Vec::new()).await;
+    assert_eq!(get(&rig, "s").await.next.len(), 3);
+    leave(&rig, "old@1").await;
+    let removed = get(&rig, "s").await;
+    assert!(removed.next.is_empty() && removed.error.unwrap().contains("no longer have"));
+}
+
+/// Gives a new queue the schedule `s`, which sends to `q`.
+async fn schedule_from(rig: &Rig, queue: &str, overlap: Overlap) {
+    let definition = job_queue::Definition::new(queue, &Settings::default()).unwrap();
+    rig.ok(QueueRequest::Complete(Box::new(definition)).command()).await;
+    let definition = Definition { target: Some("q".into()), overlap, ..minutely(Missed::All) };
+    let schedules = vec![declared("s", definition)];
+    let list = Declaration { schedules, ..declaration(Owner::Code, true, &[]) };
+    rig.ok(ScheduleRequest::Declare(list).command(queue)).await;
+}
+
+#[tokio::test]
+async fn schedules_of_one_name_that_send_to_one_queue_share_no_id_and_no_key() {
+    let rig = rig().await;
+    ask(&rig, put("s", Definition { overlap: Overlap::Skip, ..minutely(Missed::All) })).await;
+    for queue in ["eu", "us"] {
+        schedule_from(&rig, queue, Overlap::Skip).await;
+    }
+    for _ in 0..2 {
+        pass(&rig, MINUTE_MS).await;
+        assert_eq!(sent(&rig.broker), ["eu/s/08:01", "s/08:01", "us/s/08:01"]);
+    }
+}
+
+#[tokio::test]
+async fn a_time_with_an_old_tick_keeps_its_id_in_another_queue() {
+    let rig = rig().await;
+    schedule_from(&rig, "eu", Overlap::Allow).await;
+    rig.send("eu", &format!("tick/s/{DAY}T08:01:00Z")).await;
+    rig.send("q", &format!("cron/s/{DAY}T08:01:00Z")).await;
+    for _ in 0..2 {
+        pass(&rig, MINUTE_MS).await;
+    }
+    assert_eq!(sent(&rig.broker), ["eu/s/08:02", "s/08:01"]);
+}

@@ -365,6 +365,21 @@ async fn a_clock_that_was_a_year_ahead_silences_no_schedule() {
 }
 
 #[tokio::test]
+async fn a_schedule_says_that_it_waits_for_a_clock_that_has_gone_back() {
+    let rig = rig().await;
+    ask(&rig, put("s", minutely(Missed::Latest))).await;
+    rig.clock.step(120 * MINUTE_MS);
+    pass(&rig, 0).await;
+    rig.clock.step(-120 * MINUTE_MS);
+    pass(&rig, MINUTE_MS).await;
+    let error = get(&rig, "s").await.error.unwrap();
+    assert!(error.contains("gone back from 2027-01-15T10:00:00Z"), "{error}");
+    pass(&rig, 120 * MINUTE_MS).await;
+    assert_eq!(get(&rig, "s").await.error, None);
+    assert_eq!(sent(&rig.broker), ["s/10:00", "s/10:01"]);
+}
+
+#[tokio::test]
 async fn invalid_and_surplus_schedules_are_refused_with_the_cause() {
     let rig = Rig::with(|config: &mut BrokerConfig| config.max_schedules_per_queue = 3);
     rig.ok(create_queue(serde_json::json!({}))).await;
@@ -373,7 +388,7 @@ async fn invalid_and_surplus_schedules_are_refused_with_the_cause() {
         (|wrong| wrong.cron = "0 0 30 2 *".into(), "never fires"),
         (|wrong| wrong.cron = "@daily".into(), "five fields"),
         (|wrong| wrong.cron = "61 * * * *".into(), "invalid cron expression"),
-        (|wrong| wrong.timezone = "Europe/Atlantis".into(), "unknown time zone"),
+        (|wrong| wrong.timezone = "Europe/Atlantis".into(), "zone \"Europe/Atlantis\""),
         (|wrong| wrong.job.message_group = Some("key".into()), "not ordered"),
         (|wrong| wrong.job.tag = Some("a\u{1}b".into()), "control character"),
         (|wrong| drop(wrong.job.properties.insert("TAGS".into(), "x".into())), "system"),

@@ -262,7 +262,8 @@ class Queue:
             if timezone != "UTC":
                 ZoneInfo(timezone)
         except ZoneInfoNotFoundError:
-            raise ValueError(f"unknown time zone {timezone}; check it, or install tzdata") from None
+            problem = f"unknown time zone {timezone!r}; check it, or install tzdata"
+            raise ValueError(problem) from None
         self._registry.schedules[name] = settings
 
     def work(

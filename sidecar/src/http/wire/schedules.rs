@@ -94,7 +94,7 @@ pub struct Schedule {
     pub paused: bool,
     /// The next three planned times, unless it is paused. The first has passed if it is late.
     pub next: Vec<i64>,
-    /// The job that it sends. The answer to a change leaves it out.
+    /// The job that it sends. A pause or a resumption shows it only to a caller who may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<Message>,
     /// Its newest job. The answer to a change leaves it out.
