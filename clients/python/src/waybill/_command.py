@@ -5,11 +5,10 @@ import dataclasses
 import importlib
 import os
 import re
-import signal
 import sys
 from typing import Any
 
-from . import _lifeline, _reload, _session, _work
+from . import _reload, _session, _work
 from ._errors import Error
 from ._queue import Queue
 
@@ -32,9 +31,8 @@ def main(words: list[str]) -> int:
     except ValueError as error:
         parser.error(str(error))
     if given.reload:
-        return _reload.supervise([word for word in words if word != "--reload"], modules)
-    if given.lifeline is not None:
-        _lifeline.call_at_end(given.lifeline, lambda: os.kill(os.getpid(), signal.SIGTERM))
+        return _reload.supervise([sys.executable, "-m", "waybill", *words], modules)
+    _reload.end_with(given.lifeline)
     try:
         queues = [queue for target in given.targets for queue in find_queues(target)]
         check_variables(parser, options)  # after the imports, which may set them
@@ -73,8 +71,6 @@ def create_parser() -> argparse.ArgumentParser:
     )
     add("--drain-timeout", type=duration, metavar="D", help="the time for jobs after a signal")
     add_options(parser)
-    add("--reload", action="store_true", help="for development: restart when a source changes")
-    add("--lifeline", type=int, help=argparse.SUPPRESS)
     return parser
 
 
@@ -92,6 +88,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         metavar="SIZE",
         help="replace a child that has more than this after a job",
     )
+    add("--reload", action="store_true", help="for development: restart when a source changes")
+    add("--lifeline", type=int, help=argparse.SUPPRESS)
 
 
 def read_options(

@@ -4,23 +4,24 @@ import importlib.util
 import os
 import signal
 import subprocess
-import sys
 import time
 
+from . import _lifeline
 from ._wire import log
 
 LOOK_EVERY_S = 0.5
 SKIPPED_FOLDERS = {"__pycache__", "node_modules", "site-packages"}
 
 
-def supervise(words: list[str], modules: tuple[str, ...]) -> int:
+def supervise(command: list[str], modules: tuple[str, ...]) -> int:
     """Returns the exit code of the last worker. One that has failed waits for a change."""
     folders = {os.getcwd(), *(folder for name in modules for folder in folders_of(name))}
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda number, _: signals.append(number))
     lifeline, _open_end = os.pipe()
-    command = [sys.executable, "-m", "waybill", "--lifeline", str(lifeline), *words]
+    # The option takes the place of the other, and so stays in front of any `--`.
+    command = [f"--lifeline={lifeline}" if word == "--reload" else word for word in command]
     while True:
         sources = read_times(folders)
         worker = subprocess.Popen(command, pass_fds=[lifeline], start_new_session=True)
@@ -39,6 +40,12 @@ def supervise(words: list[str], modules: tuple[str, ...]) -> int:
             time.sleep(0.05)
         if is_ending:
             return worker.returncode if worker.returncode >= 0 else 128 - worker.returncode
+
+
+def end_with(lifeline: int | None) -> None:
+    """Lets a worker that has a supervisor shut down when that is gone."""
+    if lifeline is not None:
+        _lifeline.call_at_end(lifeline, lambda: os.kill(os.getpid(), signal.SIGTERM))
 
 
 def folders_of(module: str) -> list[str]:

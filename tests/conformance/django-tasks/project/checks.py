@@ -22,7 +22,7 @@ from django.tasks import default_task_backend, signals
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import TestCase, TransactionTestCase, tag
 from django.utils import timezone
-from shop import orders, outbox, samples
+from shop import emails, orders, outbox, samples
 from shop.models import Order, Outbox
 from shop.samples import Declined, count, echo, flaky, misbehave, wait_for
 from waybill.django import Backend
@@ -72,6 +72,15 @@ class Pods(TestCase):
 
         with mock.patch.dict(os.environ, WAYBILL_QUEUE="staging%reports"):
             sent = backend().enqueue(echo, [], {})
+        self.assertEqual(backend(namespace="staging").get_result(sent.id).status, "READY")
+
+    def test_empty_queues_follow_the_pod_before_its_queue_is_used(self):
+        def backend(**options):
+            options["timeout"] = settings.LIMIT_S + 2
+            return Backend("any", {"QUEUES": [], "OPTIONS": options})
+
+        with mock.patch.dict(os.environ, WAYBILL_QUEUE="staging%videos"):
+            sent = backend().enqueue(echo.using(backend="any", queue_name="other"), [], {})
         self.assertEqual(backend(namespace="staging").get_result(sent.id).status, "READY")
 
 
@@ -167,8 +176,11 @@ class Results(TestCase):
         id = echo.enqueue().id
         self.assertRaises(TaskResultMismatch, flaky.get_result, id)
         job = post("default/messages", tag="os.mkdir", body={"args": ["made"], "kwargs": {}})
-        with self.assertLogs("waybill", "WARNING"):
+        for path in ("shop.samples.Path", "shop.absent.task"):
+            post("default/messages", tag=path, body={"args": ["made"], "kwargs": {}})
+        with self.assertLogs("waybill", "WARNING") as logs:
             work()
+        self.assertEqual(sum("leaves such jobs" in line for line in logs.output), 3)
         self.assertFalse(Path("made").exists())
         for id in ("", "default:", "default:../x", "other:1", f"default:{job['messageId']}"):
             self.assertRaises(TaskResultDoesNotExist, echo.get_result, id)
@@ -235,6 +247,28 @@ class Workers(TransactionTestCase):
         crashed = misbehave.using(**pod).enqueue("crash")
         until(lambda: misbehave.using(**pod).get_result(crashed.id).errors)
         self.assertEqual(ended(count.using(**pod).enqueue()).return_value, 0)
+        self.assertEqual(worker.wait(settings.LIMIT_S), 0)
+
+    def test_a_task_in_a_module_that_nothing_has_imported(self):
+        long = emails.greet_under_a_name_that_is_much_too_long_for_the_tag_of_a_job
+        for task, options in ((emails.greet, []), (long, ["--processes=1"])):
+            result = task.using(backend="any", queue_name="emails").enqueue()
+            worker = self.start("emails", "--backend=any", "--max-jobs=1", *options)
+            self.assertEqual(ended(result).return_value, task.call())
+            self.assertEqual(worker.wait(settings.LIMIT_S), 0)
+
+    def test_a_change_restarts_the_worker(self):
+        def greeting():
+            result = emails.greet.using(backend="any", queue_name="reloaded").enqueue()
+            return ended(result).return_value
+
+        worker = self.start("reloaded", "--backend=any", "--reload", "--drain-timeout=1m")
+        self.assertEqual(greeting(), "hello")
+        source = Path(emails.__file__)
+        self.addCleanup(source.write_text, source.read_text())
+        source.write_text(source.read_text().replace('"hello"', '"good day"'))
+        until(lambda: greeting() == "good day")
+        worker.terminate()
         self.assertEqual(worker.wait(settings.LIMIT_S), 0)
 
     def test_a_pod_needs_only_its_variables_and_logs_tracebacks(self):

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, ParamSpec, TypeVar
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.tasks import Task, TaskResult
@@ -20,10 +21,11 @@ from msgspec.json import decode
 
 from .. import _arrival, _depth, _trace
 from .._channel import Channel
-from .._client import Client
+from .._client import Client, pod_queue
 from .._codec import dumps
 from .._errors import JobNotFound, Rejected
 from .._function import check_id
+from .._hooks import METADATA_PREFIX, read_metadata
 from .._queue import Queue
 from .._transport import block
 from .._wire import Fields, check_queue_name, millis, present
@@ -41,6 +43,11 @@ QUEUE_RETRIES = 5
 
 # Django makes a back end for each thread and task, and these must share their connections.
 shared_client = functools.cache(Client)
+
+
+def client_options(params: Fields) -> Fields:
+    options = params.get("OPTIONS", {})
+    return {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
 
 
 class Backend(BaseTaskBackend):
@@ -64,10 +71,14 @@ class Backend(BaseTaskBackend):
                 f"the option 'database' of TASKS[{alias!r}] must name an entry of DATABASES "
                 f"that is PostgreSQL, not {self._database!r}"
             )
-        self._client = shared_client(**{it: options[it] for it in options if it in CLIENT_OPTIONS})
-        # Queues are declared at their first use, which is too late for tasks sent before it.
-        for name in self.queues:
-            self._client._follow_pod(name)
+        self._client = shared_client(**client_options(params))
+        # A client's first call fixes its namespace, and may come through any back end that has it.
+        for other in (params, *settings.TASKS.values()):
+            is_ours = other is params or other.get("BACKEND") == "waybill.django.Backend"
+            if is_ours and client_options(other) == client_options(params):
+                # Empty `QUEUES` allow every queue, and so the pod's.
+                for name in other.get("QUEUES", ["default"]) or [pod_queue()[1]]:
+                    self._client._follow_pod(name)
         self._settings = {it: options[it] for it in options if it in QUEUE_OPTIONS}
         self._retries: int = self._settings.pop("retries", None) or 0
         if self._retries > QUEUE_RETRIES:
@@ -123,12 +134,16 @@ class Backend(BaseTaskBackend):
             run_after=due,
             enqueued_at=millis(time.time()),
         )
+        tag = _tasks.tag_of(task)
+        properties = _trace.current() | _depth.current()
+        if tag != task.module_path:
+            properties[METADATA_PREFIX + _tasks.PATH] = task.module_path
         message = present(
-            tag=_tasks.tag_of(task),
+            tag=tag,
             body=dumps(body),
             priority=level_of(task.priority) if task.priority else None,
             deliverAt=due if due and due > body["enqueued_at"] else None,
-            properties=_trace.current() | _depth.current() or None,
+            properties=properties or None,
         )
         if self._database is None:
             id = await self._channel(task.queue_name, is_blocking).send(message)
@@ -161,7 +176,11 @@ class Backend(BaseTaskBackend):
             raise TaskResultDoesNotExist(f"{result_id} is wrong, purged or past its retention")
         if job.get("detailsHidden"):
             raise Rejected(f"reading a result needs the permission for group {queue}", "FORBIDDEN")
-        if not (task := _tasks.find(tag := job.get("tag", ""))):
+        tag = job.get("tag", "")
+        if tag not in _tasks.known:
+            _tasks.discover()
+        metadata = read_metadata(job.get("message", {}).get("properties", {}))
+        if not (task := _tasks.find(tag, metadata)):
             raise TaskResultDoesNotExist(f"{result_id} is a job of {tag!r}; import that task")
         # A result can outlast its message.
         body = decode(job.get("message", {}).get("body", "{}"))

@@ -8,17 +8,19 @@ from contextvars import ContextVar
 from typing import Any
 
 from django import db
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
+from django.tasks import TaskContext, TaskResult, TaskResultStatus
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
 
+from .._attempt import warn_of_unknown
 from .._codec import dumps
 from .._errors import Unavailable
 from .._job import Job
 from .._outcomes import Fail, RetryAfter, Snooze, Stopped, meaning_of
 from .._transport import block
 from .._wire import Fields
+from . import _tasks
 from ._backend import Backend
 from ._results import error_of, read_result, update, write_error
 
@@ -49,9 +51,27 @@ class Retry(RetryAfter):
         return str(self)
 
 
+class Unknown(Snooze):
+    """Leaves a job to the newer workers of a rollout. The server decides for how long."""
+
+    def __init__(self, queue: str, tag: str) -> None:
+        super().__init__(0)
+        warn_of_unknown(queue, f"task {tag!r}")
+        self._nack = {"unknown": True, "error": f"a worker of {queue} has no task {tag!r}"}
+
+
+class Functions(dict[str, Any]):
+    """A queue's one function runs all tasks, since a task's module may not be imported yet."""
+
+    def get(self, tag: str, default: Any = None) -> Any:
+        return self[Runner.NAME] if _tasks.may_exist(tag) else default
+
+
 class Runner:
-    def __init__(self, backend: Backend, queue: str, task: Task[..., Any]) -> None:
-        self._backend, self._task = backend, task.using(backend=backend.alias, queue_name=queue)
+    NAME = "django-task"
+
+    def __init__(self, backend: Backend, queue: str) -> None:
+        self._backend, self._queue = backend, queue
 
     def run(
         self,
@@ -62,7 +82,10 @@ class Runner:
         run_after: int | None = None,
         enqueued_at: int | None = None,
     ) -> Any:
-        channel = self._backend._channel(self._task.queue_name, is_blocking=True)
+        if not (task := _tasks.find(job.function, job.metadata)):
+            raise Unknown(self._queue, job.function)
+        task = task.using(backend=self._backend.alias, queue_name=self._queue)
+        channel = self._backend._channel(self._queue, is_blocking=True)
         try:
             retries = block(channel.declare())["retries"]
             record = block(channel.record(job.id, with_message=False))
@@ -71,7 +94,7 @@ class Runner:
         if not record:
             raise Snooze(1)
         body = {"args": args, "kwargs": kwargs, "priority": priority, "run_after": run_after}
-        result = read_result(self._task, record, body | {"enqueued_at": enqueued_at})
+        result = read_result(task, record, body | {"enqueued_at": enqueued_at})
         running.set(job)
         with fresh_connections():
             try:
