@@ -1,4 +1,4 @@
-# What Celery's remote control, events and errbacks need beside the JobQueue `celery`.
+# What Celery's remote control, events, errbacks and exchanges need beside the JobQueue `celery`.
 # docs/coming-from-celery.md explains each part.
 apiVersion: waybill.dev/v1alpha1
 kind: Topic
@@ -37,6 +37,13 @@ metadata:
 spec:
   brokerRef: {name: main}
 ---
+apiVersion: waybill.dev/v1alpha1
+kind: JobQueue
+metadata:
+  name: celery-shared
+spec:
+  brokerRef: {name: main}
+---
 # Only with access control. A worker needs PUB for retries and chains.
 apiVersion: waybill.dev/v1alpha1
 kind: User
@@ -49,3 +56,4 @@ spec:
     - {topic: "%TRANSIENT%celery-*", actions: [PUB, SUB]}
     - {topic: "%RESULT%celery", actions: [SUB]}
     - {group: celery-ends}
+    - {queue: celery-shared, actions: [PUB, SUB]}

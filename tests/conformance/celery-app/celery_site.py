@@ -66,6 +66,15 @@ class Waybill:
 
         return until(lambda: f"{self.job(result)} is {state}", reached)
 
+    def has_announced_all(self):
+        """Waits until the workers have dealt with every end in the queue `celery`."""
+
+        def is_done():
+            counts = self.call("topics/%25RESULT%25celery/groups/celery-ends/counts")["counts"]
+            return not (counts["waiting"] or counts["running"])
+
+        until("all ends are read", is_done, ignoring=(AssertionError,))
+
     def cancel(self, result):
         self.jobs(f"keys/{result.id}/cancel", {})
 

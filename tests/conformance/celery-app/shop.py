@@ -9,7 +9,7 @@ import time
 
 import waybill.celery
 from celery import Celery, Task, group, shared_task, signals
-from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
+from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded, WorkerShutdown
 from celery.worker.request import Request
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
@@ -161,6 +161,22 @@ def customised():
 @shared_task
 def crash():
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+@shared_task(bind=True)
+def crash_once(self):
+    return self.request.retries or crash()
+
+
+@shared_task
+def exhaust():
+    write("exhaust")
+    raise MemoryError
+
+
+@shared_task
+def shut_down():
+    raise WorkerShutdown
 
 
 class Mortal(Task):

@@ -167,7 +167,8 @@ def test_only_celerys_own_programs_take_the_namespace_of_their_pod(place, server
     code = f"import celery, waybill.celery; celery.Celery(broker={server.url!r}).send_task('t')"
     variables = {"PYTHONPATH": ROOT / "clients/python/src", "WAYBILL_QUEUE": pod}
     command.run(sys.executable, "-c", code, env=variables)
-    assert {queue["name"] for queue in server.admin("queue list")} == {pod, "celery"}
+    names = {pod, "staging%celery-shared", "celery"}
+    assert {queue["name"] for queue in server.admin("queue list")} == names
 
 
 def test_ends_that_no_worker_saw(site, server):

@@ -18,6 +18,6 @@ def test_the_oldest_version():
     paths = os.pathsep.join(str(installs.pip(it)) for it in packages)
     variables = {"PYTHONPATH": paths, "WAYBILL_BIN_DIR": str(command.WAYBILL.parent)}
     assert oldest in command.run(sys.executable, "-m", "celery", "--version", env=variables)
-    selection = ["-m", "soak or not soak", "-k", "not (oldest or many_delayed or 1000)"]
+    selection = ["-m", "soak or not soak", "-k", "not (oldest or many_delayed or 1000 or drawn)"]
     words = [sys.executable, "-m", "pytest", Path(__file__).parent, *selection]
     command.run(*words, env=variables, cwd=ROOT, timeout=1500)

@@ -23,6 +23,7 @@ class Client:
 
     _test_endpoint: str | None = None
     _ca_setting = "tls_ca"
+    _fallbacks: tuple[tuple[str, int], ...] = ()
 
     def __init__(
         self,
@@ -121,7 +122,7 @@ class Client:
         port, prefix = url.port or ports[url.scheme], url.path.rstrip("/")
         return Endpoint(
             url.hostname, port, prefix, headers, has_tls, tls_ca, self._timeout, self._ca_setting
-        )
+        )._replace(fallbacks=() if self._test_endpoint else self._fallbacks)
 
 
 class Pool:

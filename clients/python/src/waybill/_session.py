@@ -64,16 +64,20 @@ class Session:
             was_ready=self.ready.is_set(),
         )
 
-    async def receive(self, count: int, wait_s: float) -> list[Message]:
-        attempt_id = new_attempt_id()
-        return await self._channels[0].repeat(lambda: self.try_receive(count, wait_s, attempt_id))
+    async def receive(self, count: int, wait_s: float, only: str = "") -> list[Message]:
+        """`only` chooses one of the queues."""
+        id = new_attempt_id()
+        return await self._channels[0].repeat(lambda: self.try_receive(count, wait_s, id, only))
 
-    async def try_receive(self, count: int, wait_s: float, attempt_id: str) -> list[Message]:
+    async def try_receive(
+        self, count: int, wait_s: float, attempt_id: str, only: str = ""
+    ) -> list[Message]:
         fields: Fields = {"max": count, "attemptId": attempt_id, "waitMs": millis(wait_s)}
         if len(self._channels) == 1:
             path, fields["session"] = f"{self._channels[0].path}/receive", self.name
         else:
-            path, fields["queues"] = f"sessions/{self.name}/receive", self._queues
+            path = f"sessions/{self.name}/receive"
+            fields["queues"] = [only] if only else self._queues
         for channel in self._channels:
             await channel.declare()
         body, timeout = msgspec.json.encode(fields), wait_s + self.transport.endpoint.timeout

@@ -51,6 +51,8 @@ class Endpoint(NamedTuple):
     tls_ca: str | None
     timeout: float
     ca_setting: str  # The name under which the user knows `tls_ca`.
+    # The hosts and ports that stand in while this one accepts no connection.
+    fallbacks: tuple[tuple[str, int], ...] = ()
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"  # The headers have the secret key.
@@ -67,6 +69,7 @@ class Transport:
         """With `for_queues`, no call creates a plain topic in the place of a deleted queue."""
         self.endpoint, self.is_blocking = endpoint, is_blocking
         self._headers = endpoint.headers + ("waybill-queue: true\r\n" if for_queues else "")
+        self._addresses = [(endpoint.host, endpoint.port), *endpoint.fallbacks]
         self._idle: list[Connection] = []
         self._warned_at = -math.inf
         self._has_responded = False
@@ -185,8 +188,20 @@ class Transport:
             raise Error(f"cannot read {file}: {error}; {setting} must be a PEM file") from error
 
     async def _connect(self) -> Connection:
+        """Stays with the first address that accepts."""
+        addresses = self._addresses
+        for index, (host, port) in enumerate(addresses):
+            try:
+                connection = await self._connect_to(self.endpoint._replace(host=host, port=port))
+                break
+            except Unavailable:
+                if index == len(addresses) - 1:
+                    raise
+        self._addresses = addresses[index:] + addresses[:index]
+        return connection
+
+    async def _connect_to(self, to: Endpoint) -> Connection:
         connection = BlockingConnection() if self.is_blocking else AsyncConnection()
-        to = self.endpoint
         try:
             await connection.open(to.host, to.port, self._tls, min(to.timeout, CONNECT_TIMEOUT_S))
         except ssl.SSLCertVerificationError as error:

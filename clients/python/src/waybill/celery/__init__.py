@@ -1,20 +1,23 @@
-"""Runs Celery on Waybill. The import adds the broker URL `waybill://`; then call `setup`."""
+"""Runs Celery on Waybill. The import adds the broker URL `waybill://`; then call `setup`.
+
+For an application that you cannot change, set `CELERY_LOADER=waybill.celery:Loader` instead.
+"""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 from typing import Any
 
 from celery import Celery, signals
-from celery.utils.text import match_case
+from celery.loaders import default
+from celery.loaders.app import AppLoader
 from kombu.transport import TRANSPORT_ALIASES
 
 from .._wire import log
-from .._work import concurrency_or_variable
-from . import _caller, _groups, _pools, _routes, _successors
+from . import _caller, _groups, _options, _pools, _routes, _successors
 from ._current import current
 from ._server import is_waybill
 from ._step import Step
 
-__all__ = ["current", "setup"]
+__all__ = ["Loader", "current", "setup"]
 
 TRANSPORT_ALIASES["waybill"] = "waybill.celery._kombu:Transport"
 
@@ -22,9 +25,29 @@ TRANSPORT_ALIASES["waybill"] = "waybill.celery._kombu:Transport"
 def setup(app: Celery) -> None:
     """Prepares an application, in its senders and its workers. Call it right after `Celery()`.
 
-    A task is now acknowledged at its end, so it runs again if its worker dies, and should be
-    idempotent. A task with `acks_late=False` still runs at most once.
+    On Waybill, a task is now by default acknowledged at its end, so it runs again if its worker
+    dies, and should be idempotent. A setting that the application states stays as it is.
     """
+    _install(app)
+    if app.configured:
+        _options.change_defaults(app)
+
+
+class Loader(AppLoader):
+    """Prepares each application of a process, as `setup` does."""
+
+    def __init__(self, app: Celery, **options: Any) -> None:
+        super().__init__(app, **options)
+        _install(app)
+
+    def read_configuration(self, *args: Any, **options: Any) -> Any:
+        """Without `-A`, Celery's commands look for a module `celeryconfig`."""
+        if self.app.main == "default":
+            return default.Loader(self.app).read_configuration()
+        return super().read_configuration(*args, **options)
+
+
+def _install(app: Celery) -> None:
     if app in _routes.apps:
         return
     _routes.apps.add(app)
@@ -34,24 +57,7 @@ def setup(app: Celery) -> None:
     _groups.install()
     _successors.install()
     # Reading the configuration now would load Django's settings too early.
-    app.on_after_configure.connect(_configure)
-    if app.configured:
-        _configure(app)
-
-
-def _configure(sender: Celery, **_: object) -> None:
-    needed = {
-        "task_acks_late": True,
-        "task_reject_on_worker_lost": True,
-        "worker_prefetch_multiplier": 1,
-    }
-    for key, value in needed.items():
-        sender.conf[key] = value
-        # Before Celery 5.7, a key with a prefix, as in Django's settings, hides the plain one.
-        if sender.conf[key] != value:
-            sender.conf[match_case(sender.conf.prefix + key, sender.conf.prefix)] = value
-    if not sender.conf.worker_concurrency and (stated := concurrency_or_variable(None, default=0)):
-        sender.conf.worker_concurrency = stated
+    app.on_after_configure.connect(_options.change_defaults)
 
 
 def _check_setup(instance: Any, **_: object) -> None:

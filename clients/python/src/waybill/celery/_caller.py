@@ -11,14 +11,17 @@ from typing import Any
 from celery import exceptions, result
 from celery.app import control
 from celery.app.task import Context
+from celery.backends.rpc import RPCBackend
 from kombu.exceptions import OperationalError
 from kombu.utils.functional import maybe_list
 from kombu.utils.imports import symbol_by_name
 
 from .._errors import Error, JobNotFound, Rejected, Unavailable
-from .._wire import has_ended, log
-from ._ends import UNSUCCESSFUL, record
-from ._envelope import label_of
+from .._transport import block
+from .._wire import Fields, has_ended, log
+from . import _shared
+from ._ends import GROUP, UNSUCCESSFUL, is_left_to_others, record
+from ._envelope import label_of, name_of
 from ._routes import task_queues
 from ._server import Server, is_waybill, server_of
 
@@ -54,13 +57,16 @@ class Control(control.Control):
         if not is_waybill(connection := connection or self.app.connection_for_write()):
             return False
         server = server_of(connection)
-        for queue in task_queues(self.app):
-            try:
-                ids = {id for id in ids if not server.cancel_task(queue, id)}
-            except Rejected as error:
-                log.warning("in queue %s, only workers remember the revocation: %s", queue, error)
-            except Unavailable as error:
-                raise OperationalError(str(error)) from error
+        try:
+            for queue in task_queues(self.app):
+                try:
+                    ids = {id for id in ids if not server.cancel_task(queue, id)}
+                except Rejected as error:
+                    log.warning("cannot cancel revoked tasks in queue %s: %s", queue, error)
+            # The others are in an unknown queue, or not sent yet. Workers read this at their start.
+            server.shared.revoke(list(ids), server.sender(_shared.QUEUE))
+        except Unavailable as error:
+            raise OperationalError(str(error)) from error
         return not ids
 
 
@@ -141,8 +147,20 @@ def look_for(task: Any, server: Server) -> None:
         server.sightings.note(key, queue)
     elif job["state"] not in UNSUCCESSFUL:
         server.sightings.forget(key)  # Other tasks may have replaced it.
-    elif not task.ready():
+    elif is_left_to_others(job) and not (task.ready() or is_earlier_run(task, queue, job, server)):
         record(task.backend, Context(id=task.id, reply_to=task.app.thread_oid), job)
+
+
+def is_earlier_run(task: Any, queue: str, job: Fields, server: Server) -> bool:
+    """An id may be used again, and a chain sends a step only after the step before it."""
+    if task.parent is not None and not task.parent.ready():
+        return True
+    # If a worker has recorded the end and the task has no result, then somebody has forgotten it.
+    path = f"topics/%25RESULT%25{name_of(queue)}/groups/{GROUP}/keys/{job['messageId']}"
+    with contextlib.suppress(Rejected):
+        end = block(server.channel(queue).transport.call("GET", path, timeout=LOOK_EVERY_S))
+        return has_ended(end) and not isinstance(task.backend, RPCBackend)
+    return False
 
 
 def unfinished(awaited: Any) -> Iterator[Any]:

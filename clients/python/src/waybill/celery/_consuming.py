@@ -6,7 +6,9 @@ import atexit
 import concurrent.futures
 import functools
 import os
+from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from kombu.transport import virtual
@@ -14,28 +16,44 @@ from kombu.transport import virtual
 from .._attempt import Outcome
 from .._errors import Unavailable
 from .._outcomes import Fail, nack_for
-from .._wire import Fields, log
+from .._wire import log
 from . import _loop
-from ._envelope import CHECKPOINT, to_message
+from ._envelope import CHECKPOINT, name_of, to_message
 from ._intake import ACK, RELEASE, Intake, Lane, Lease
 from ._mailbox import Mailbox
 from ._server import Server
 
 Callback = Callable[[Any], object]
 
+# How long a shutdown waits for a server that is away, to store the last outcomes.
+WARM_PATIENCE_S, COLD_PATIENCE_S = 600, 5
+# The task may be what ends its worker. Without using an attempt, it would end all, for ever.
+ABANDONED: Outcome = ("nack", {"error": "its worker has ended in the middle of the task"})
+
 
 class Owner(Protocol):
     """A Celery worker, as the channel of its tasks sees it."""
 
     def capacity(self) -> int: ...
-    def patience(self) -> float: ...
-    def on_consume(self, queue: str, settings: Fields) -> None: ...
+    def prefetch(self) -> int: ...
+    def is_in_cold_shutdown(self) -> bool: ...
+    def on_consume(self, queues: list[str]) -> None: ...
     def on_pod_deleted(self) -> None: ...
+
+
+@dataclass
+class Subscription:
+    queue: str
+    no_ack: bool
+    callback: Callback
+    # It reads a mailbox. The job queues of all subscriptions share one lane instead.
+    listener: concurrent.futures.Future[None] | None = None
 
 
 class Message(virtual.Message):
     lease: Lease | None = None
-    mailbox: Mailbox | None = None
+    # For a message from a mailbox.
+    put_back: Callable[[], None] | None = None
 
 
 class ConsumingChannel(virtual.Channel):
@@ -45,7 +63,8 @@ class ConsumingChannel(virtual.Channel):
         self._transport, self._process = connection, os.getpid()
         self._prefetch, self._intake = 0, Intake(self._limit, self._on_pod_deleted)
         self._unacked: dict[str, Message] = {}
-        self._cancellers: dict[str, Callable[[], object]] = {}
+        self._subscriptions: dict[str, Subscription] = {}
+        self._lane: Lane | None = None
         self._getters: dict[str, Lane] = {}
 
     @property
@@ -56,8 +75,7 @@ class ConsumingChannel(virtual.Channel):
     def basic_qos(
         self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False
     ) -> None:
-        # Celery asks for more than it can run, as for each task with an `eta`.
-        self._prefetch = self.owner.capacity() if self.owner else prefetch_count
+        self._prefetch = self.owner.prefetch() if self.owner else prefetch_count
         _loop.soon(self._intake.changed.set)
 
     def on_drain(self) -> None:
@@ -65,46 +83,34 @@ class ConsumingChannel(virtual.Channel):
             _loop.soon(self._intake.changed.set)
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **_: Any
+        self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **options: Any
     ) -> None:
-        inbox, is_cancelled = self._transport.inbox, False
-
-        def deliver(source: Lease | Mailbox) -> bool:
-            if is_cancelled or not (message := self._open(source, queue, no_ack)):
-                return False
-            callback(message)
-            return True
-
-        def post(source: Lease | Mailbox) -> None:
-            if not is_cancelled:
-                inbox.post(functools.partial(deliver, source))
-
-        stop: Callable[[], object]
+        self._subscriptions[consumer_tag] = subscription = Subscription(queue, no_ack, callback)
         if mailbox := self._mailbox(queue):
-            stop = _loop.start(mailbox.listen(functools.partial(post, mailbox))).cancel
+            deliver = functools.partial(self._deliver, consumer_tag, mailbox)
+            post = functools.partial(self._transport.inbox.post, deliver)
+            subscription.listener = _loop.start(mailbox.listen(post))
         else:
-            lane, settings = self._add_lane(queue, post)
-            stop = functools.partial(_loop.soon, lane.leave)
-            if self.owner:
-                self.owner.on_consume(queue, settings)
-
-        def cancel() -> None:
-            nonlocal is_cancelled
-            is_cancelled = True
-            stop()
-
-        self._cancellers[consumer_tag] = cancel
+            self._retire_lane()
+        # kombu sets `nowait` for all but the last of a consumer's queues.
+        if not options.get("nowait"):
+            self._ensure_lane()
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
-        if (cancel := self._cancellers.pop(consumer_tag, None)) and self._process == os.getpid():
-            cancel()
+        subscription = self._subscriptions.pop(consumer_tag, None)
+        if not subscription or self._process != os.getpid():
+            return
+        if subscription.listener:
+            subscription.listener.cancel()
+        else:
+            self._retire_lane()
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
         if mailbox := self._mailbox(queue):
             _loop.run(mailbox.catch_up())
             return self._open(mailbox, queue, no_ack)
         if queue not in self._getters:
-            self._getters[queue] = self._add_lane(queue, None)[0]
+            self._getters[queue] = self._add_lane([queue], None)
         timeout = self.server.client._timeout
         try:
             while lease := _loop.run(asyncio.wait_for(self._getters[queue].get(), timeout)):
@@ -136,16 +142,19 @@ class ConsumingChannel(virtual.Channel):
             message.lease.settle(outcome)
             if not self.owner:  # Its next call may rely on the outcome.
                 concurrent.futures.wait([message.lease.reported], self.server.client._timeout)
-        elif message and message.mailbox and requeue:
-            message.mailbox.put_back(message._raw)
+        elif message and message.put_back and requeue:
+            message.put_back()
 
     def close(self) -> None:
-        for tag in list(self._cancellers):
+        for tag in list(self._subscriptions):
             self.basic_cancel(tag)
         # A forked child must leave its parent's jobs alone.
         if self._intake.lanes and self._process == os.getpid():
-            patience = self.owner.patience() if self.owner else self.server.client._timeout
-            _loop.run(self._intake.close(patience))
+            if self.owner and self.owner.is_in_cold_shutdown():
+                _loop.run(self._intake.close(COLD_PATIENCE_S, if_begun=RELEASE))
+            else:
+                patience = WARM_PATIENCE_S if self.owner else self.server.client._timeout
+                _loop.run(self._intake.close(patience, if_begun=ABANDONED))
         atexit.unregister(self.close)
         self._unacked.clear()
         super().close()
@@ -162,20 +171,65 @@ class ConsumingChannel(virtual.Channel):
         mailboxes: dict[str, Mailbox] = self._transport.mailboxes
         return mailboxes.get(queue) or self.server.reply_queues.get(queue)
 
-    def _add_lane(
-        self, queue: str, hand_over: Callable[[Lease], None] | None
-    ) -> tuple[Lane, Fields]:
+    def _deliver(self, consumer_tag: str, source: Lease | Mailbox) -> bool:
+        if not (subscription := self._subscriptions.get(consumer_tag)):
+            return False
+        if message := self._open(source, subscription.queue, subscription.no_ack):
+            subscription.callback(message)
+        return message is not None
+
+    def _retire_lane(self) -> None:
+        """A session has fixed queues. The next one waits, since more changes usually follow."""
+        if self._lane:
+            _loop.soon(self._lane.leave)
+        self._lane = None
+        if self._subscriptions:
+            self._transport.inbox.post(self._ensure_lane)
+
+    def _ensure_lane(self) -> bool:
+        """Returns False, as a delivery without a message does."""
+        tags: dict[str, deque[str]] = {}
+        for tag, subscription in self._subscriptions.items():
+            if not subscription.listener:
+                tags.setdefault(subscription.queue, deque()).append(tag)
+        if self._lane or not tags:
+            return False
         inbox = self._transport.inbox
+        by_topic = {name_of(queue): turns for queue, turns in tags.items()}
+
+        def deliver(lease: Lease) -> bool:
+            turns = by_topic[lease.delivery.message.topic]
+            turns.rotate()
+            # A retired lane releases the jobs that still wait here.
+            return self._lane is lane and self._deliver(turns[0], lease)
+
+        def hand_over(lease: Lease) -> None:
+            inbox.post(functools.partial(deliver, lease))
+
+        order = self._transport.options.get("queue_order_strategy")
+        queues = sorted(tags) if order == "sorted" else list(tags)
+        lane = self._add_lane(queues, hand_over, is_ranked=order in ("priority", "sorted"))
+        self._lane = lane
+        if self.owner:
+            self.owner.on_consume(queues)
+        return False
+
+    def _add_lane(
+        self, queues: list[str], hand_over: Callable[[Lease], None] | None, is_ranked: bool = False
+    ) -> Lane:
+        inbox, server = self._transport.inbox, self.server
+        concurrency = min(max(self.owner.capacity() if self.owner else self._limit(), 1), 65535)
 
         def throw(error: Exception) -> bool:
             raise error
 
-        async def add() -> tuple[Lane, Fields]:
-            channel = self.server.channel(queue, is_blocking=False)
-            lane = Lane(self.server.client, channel, self._intake, hand_over)
+        async def add() -> Lane:
+            channels = [server.channel(queue, is_blocking=False) for queue in queues]
+            lane = Lane(server.client, channels, self._intake, hand_over, concurrency, is_ranked)
             self._intake.add(lane, lambda error: inbox.post(functools.partial(throw, error)))
             # The wait also keeps Celery from forking while the session's process starts.
-            return lane, await lane.started()
+            await lane.started()
+            return lane
 
         atexit.unregister(self.close)
         atexit.register(self.close)
@@ -187,7 +241,7 @@ class ConsumingChannel(virtual.Channel):
             message = self._open_job(source, queue)
         elif raw := source.take():
             message = Message(raw, channel=self)
-            message.mailbox = source
+            message.put_back = functools.partial(source.put_back, raw)
         if message:
             self._unacked[tag := str(message.delivery_tag)] = message
             self.on_drain()

@@ -4,8 +4,11 @@
 import asyncio
 import contextlib
 import functools
+import math
+import time
 from typing import Any
 
+from billiard.einfo import ExceptionInfo
 from celery import signals, states
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
@@ -13,31 +16,52 @@ from celery.backends.rpc import RPCBackend
 from kombu.serialization import prepare_accept_content
 from msgspec.json import encode
 
+from .._channel import POLL_S
 from .._errors import Error, Rejected
+from .._session import new_attempt_id
 from .._threads import Threads
 from .._transport import block
 from .._wire import Fields, log
-from . import _overflow
+from . import _loop, _overflow
 from ._consuming import ConsumingChannel, Message
 from ._envelope import name_of, to_message
+from ._intake import ANNOUNCED
 
 GROUP = "celery-ends"
 UNSUCCESSFUL = ("failed", "cancelled", "expired")
 # The result of a failed job whose worker has told Celery itself.
 RECORDED = '"recorded by Celery"'
 PAUSE_S, REFUSED_PAUSE_S = 1, 60
-RECEIVE = {"filter": " || ".join(UNSUCCESSFUL), "max": 32, "invisibleMs": 60_000, "waitMs": 0}
+RECEIVE = {"filter": " || ".join(UNSUCCESSFUL), "max": 32, "invisibleMs": 60_000}
+
+
+def is_left_to_others(job: Fields) -> bool:
+    """Returns whether a job has ended without a success, and its worker has not told Celery."""
+    is_told = job.get("result") == RECORDED or job.get("error") == ANNOUNCED
+    return job.get("state") in UNSUCCESSFUL and not is_told
+
+
+def error_of(job: Fields) -> Error:
+    cause = job.get("error") or "see `waybill job status`"
+    return Error(f"job {job['messageId']} has failed: {cause.splitlines()[0]}")
 
 
 def record(backend: Any, request: Any, job: Fields, store_result: bool = True) -> None:
     options = {"request": request, "store_result": store_result}
     if job["state"] == "failed":
-        cause = job.get("error") or "see `waybill job status`"
-        error = Error(f"job {job['messageId']} has failed: {cause.splitlines()[0]}")
-        backend.mark_as_failure(request.id, error, job.get("error"), **options)
+        backend.mark_as_failure(request.id, error_of(job), job.get("error"), **options)
     else:
         reason = "expired" if job["state"] == "expired" else "revoked"
         backend.mark_as_revoked(request.id, reason, **options)
+
+
+def send_failure(task: Any, request: Any, error: Error) -> None:
+    try:
+        raise error
+    except Error:
+        call = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs}
+        details = {"traceback": error.__traceback__, "einfo": ExceptionInfo()}
+        signals.task_failure.send(task, exception=error, **call, **details)
 
 
 class Ends:
@@ -46,6 +70,16 @@ class Ends:
     def __init__(self, consumer: Any, channel: ConsumingChannel, queue: str) -> None:
         self._consumer, self._channel, self._queue = consumer, channel, queue
         self._topic = f"%RESULT%{name_of(queue)}"
+        self._attempt_id = new_attempt_id()
+        self._task_at = -math.inf
+        self._long_poll: asyncio.Future[Fields] | None = None
+
+    def note_task(self) -> None:
+        """Each success would wake a long poll at the server, so a busy worker asks each second."""
+        self._task_at = time.monotonic()
+        if poll := self._long_poll:
+            self._long_poll = None
+            _loop.soon(poll.cancel)
 
     async def follow(self) -> None:
         has_warned = False
@@ -64,13 +98,23 @@ class Ends:
                         )
                     has_warned = True
                     await asyncio.sleep(REFUSED_PAUSE_S)
-            # Every success would wake a long poll at the server.
             await asyncio.sleep(PAUSE_S)
 
     async def _receive(self) -> bool:
         topic = self._channel.server.topics.get(self._topic)
         path = f"topics/{topic.queue.name}/groups/{GROUP}/receive"
-        ends = (await topic.transport.call("POST", path, encode(RECEIVE)))["messages"]
+        wait_s = POLL_S if time.monotonic() - self._task_at > POLL_S else 0
+        body = encode(RECEIVE | {"waitMs": wait_s * 1000, "attemptId": self._attempt_id})
+        poll = asyncio.create_task(topic.transport.call("POST", path, body, wait_s + topic.timeout))
+        self._long_poll = poll if wait_s else None
+        try:
+            await asyncio.wait([poll])
+        finally:
+            poll.cancel()
+        if poll.cancelled():
+            return False
+        ends = poll.result()["messages"]
+        self._attempt_id = new_attempt_id()
         # A new thread has no stale connection to Django's database.
         with contextlib.closing(Threads()) as threads:
             for end in ends:
@@ -87,8 +131,8 @@ class Ends:
     def _announce(self, id: str) -> None:
         jobs = self._channel.server.channel(self._queue)
         job = block(jobs.record(id, with_message=True)) or {}
-        if job.get("state") not in UNSUCCESSFUL or "message" not in job:
-            return  # It was redriven, or is gone.
+        if not is_left_to_others(job) or "message" not in job:
+            return  # It may also be redriven, or gone.
         messages = [job | job["message"]]
         if job.get("tag") == _overflow.TAG:
             carried = _overflow.unpack(job["message"]["body"])
@@ -101,19 +145,19 @@ class Ends:
         task = app.tasks.get(request.task)
         backend = task.backend if task else app.backend
         has_states = not isinstance(backend, DisabledBackend | RPCBackend)
-        known = backend.get_task_meta(request.id, cache=False) if has_states else {"status": None}
-        is_revoked = known["status"] == states.REVOKED
-        # Only a worker gives another reason, such as "terminated", and it has announced that.
-        is_announced = is_revoked and str(known["result"]) not in ("revoked", job["state"])
-        if is_announced or known["status"] == states.SUCCESS:
+        known = backend.get_task_meta(request.id, cache=False)["status"] if has_states else None
+        if known == states.SUCCESS:
             return
         is_wanted = not request.ignore_result or bool(task and task.store_errors_even_if_ignored)
         # A revocation that was stored by its id alone lacks the task's name and arguments.
-        is_complete = is_revoked and not app.conf.result_extended
-        record(backend, request, job, is_wanted and not is_complete)
+        is_complete = known == states.REVOKED and not app.conf.result_extended
+        newest = self._channel.server.find_task(self._queue, request.id)
+        is_outdated = newest.get("messageId", job["messageId"]) != job["messageId"]
+        record(backend, request, job, is_wanted and not is_complete and not is_outdated)
         if job["state"] == "failed":
             error = job.get("error", "")
             self._emit("task-failed", request, exception=error.partition("\n")[0], traceback=error)
+            send_failure(task, request, error_of(job))
         else:
             how = {"terminated": False, "signum": None, "expired": job["state"] == "expired"}
             self._emit("task-revoked", request, **how)

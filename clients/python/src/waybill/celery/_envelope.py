@@ -1,6 +1,7 @@
 """Converts between kombu's messages and jobs."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
+import bisect
 import hashlib
 import math
 import re
@@ -9,6 +10,7 @@ from datetime import datetime, timezone
 from kombu.utils.json import dumps, loads
 
 from .._wire import Fields, present
+from ._options import stated_first_priority
 
 # The property of a job whose body is a message of kombu.
 FORMAT = "waybill-format"
@@ -35,8 +37,9 @@ def escape(text: str, invalid: str) -> str:
     return name
 
 
-def to_job(message: Fields, arguments: Fields, tenant_header: str, is_ordered: bool) -> Fields:
-    """`arguments` are those of the queue, in the terms of RabbitMQ."""
+def to_job(message: Fields, arguments: Fields, options: Fields, is_ordered: bool) -> Fields:
+    """`arguments` are the queue's, in the terms of RabbitMQ, and `options` the transport's."""
+    tenant_header = options.get("tenant_header", "tenant")
     headers, properties = message["headers"], message["properties"]
     # `retry()` sends the task's id again, so that cannot be the job's.
     key, tenant = properties.get("correlation_id"), headers.get(tenant_header)
@@ -57,15 +60,22 @@ def to_job(message: Fields, arguments: Fields, tenant_header: str, is_ordered: b
         expireAfterMs=min((max(int(it), 0) for it in lives if it is not None), default=None),
     )
     if not is_ordered:
-        job["priority"] = level(int(properties.get("priority") or 0), arguments)
+        job["priority"] = level(int(properties.get("priority") or 0), arguments, options)
     elif (order_key := headers.get("order_key")) is not None:
         job["messageGroup"] = str(order_key)
     return job
 
 
-def level(priority: int, arguments: Fields) -> int:
-    """On Redis 0 goes first, and on RabbitMQ last. A queue's arguments tell which is meant."""
-    if "x-max-priority" in arguments or arguments.get("x-queue-type") == "quorum":
+def has_rabbitmq_priorities(arguments: Fields) -> bool:
+    return "x-max-priority" in arguments or arguments.get("x-queue-type") == "quorum"
+
+
+def level(priority: int, arguments: Fields, options: Fields) -> int:
+    """On Redis 0 goes first, and on RabbitMQ last."""
+    if steps := options.get("priority_steps"):
+        priority = steps[max(bisect.bisect(steps, priority) - 1, 0)]
+    usual = "highest" if has_rabbitmq_priorities(arguments) else "lowest"
+    if (stated_first_priority(options) or usual) == "highest":
         highest = max(arguments.get("x-max-priority", 0), TOP_PRIORITY)
         priority = math.ceil(priority * TOP_PRIORITY / highest)
     else:

@@ -1,4 +1,4 @@
-"""The library's workers, one for each queue, which hand their jobs to kombu and share its slots.
+"""The library's worker, which hands the jobs of a channel's queues to kombu.
 
 Everything here runs on the background loop, except `Lease.settle`.
 """
@@ -23,15 +23,15 @@ from .._registry import Registry
 from .._session import Session, new_name
 from .._slots import Slots
 from .._threads import Threads
-from .._wire import Fields, log
+from .._wire import log
 from .._worker import Limits, Worker
 from . import _loop, _overflow
 
 ACK: Outcome = ("ack", {})
 RELEASE: Outcome = ("nack", nack_for(Snooze(0)))
-# Beside other queues, a poll may outlast the free slot for which it began, so it is short.
-SHARED_POLL_S = 2
-SLOT_WAIT_S = 1
+# A cancellation keeps only the job's last error. This one says that its worker has told Celery.
+ANNOUNCED = "revoked by Celery"
+REVOKED: Outcome = ("nack", nack_for(Snooze(60)) | {"error": ANNOUNCED})
 
 # By process id and receipt handle.
 leases: dict[tuple[int, str], "Lease"] = {}
@@ -43,7 +43,7 @@ class Lease(Attempt):
     def __init__(self, delivery: Delivery, hand_over: Callable[["Lease"], None]) -> None:
         super().__init__(delivery)
         self.handle: str = delivery.message.receipt_handle
-        self.is_delivered = self.is_settled = self.is_revoked = False
+        self.is_delivered = self.has_begun = self.is_settled = False
         self.is_overflow = self._tag == _overflow.TAG
         self.on_stop: Callable[[], None] | None = None
         self.reported = concurrent.futures.Future[None]()
@@ -78,11 +78,11 @@ class Lease(Attempt):
                 return await _overflow.forward(self.delivery)
             self._hand_over(self)
             await self._has_outcome.wait()
-            if self.is_revoked:
+            if self._outcome is REVOKED:
                 self.job.stopping = "cancelled"
-                await self.delivery.channel.repeat(
-                    lambda: self.delivery.channel.cancel(self.job.id)
-                )
+                await self.report(*REVOKED)
+                channel = self.delivery.channel
+                await channel.repeat(lambda: channel.cancel(self.job.id))
             return self._outcome
         finally:
             self.is_settled, self.is_hung = True, False
@@ -91,23 +91,21 @@ class Lease(Attempt):
 
 
 class Intake:
-    """The lanes of one of kombu's channels. They take turns at its slots."""
+    """The lanes of one of kombu's channels, and their slots.
+
+    One lane receives. Others serve `basic_get`, or finish their jobs after a change of the queues.
+    """
 
     def __init__(self, limit: Callable[[], int], on_pod_deleted: Callable[[], None]) -> None:
         self.limit, self.on_pod_deleted = limit, on_pod_deleted
         self.lanes: dict[Lane, asyncio.Task[None]] = {}
-        self.changed, self._turn = asyncio.Event(), asyncio.Lock()
-
-    def free(self) -> int:
-        return self.limit() - sum(lane.slots for lane in self.lanes)
+        self.changed = asyncio.Event()
 
     async def wait_for_slots(self) -> int:
-        """Returns the number of free slots, which holds until the caller's next `await`."""
-        async with self._turn:
-            while (free := self.free()) <= 0:
-                self.changed.clear()
-                await self.changed.wait()
-            return free
+        while (free := self.limit() - sum(lane.slots for lane in self.lanes)) <= 0:
+            self.changed.clear()
+            await self.changed.wait()
+        return free
 
     def add(self, lane: "Lane", on_error: Callable[[Exception], None]) -> None:
         async def run() -> None:
@@ -121,11 +119,14 @@ class Intake:
 
         self.lanes[lane] = asyncio.create_task(run())
 
-    async def close(self, patience: float) -> None:
-        """Waits until the outcomes are stored. Closing the sessions releases the other jobs."""
+    async def close(self, patience: float, if_begun: Outcome) -> None:
+        """Gives back all jobs, and waits until the outcomes are stored."""
         if self.lanes:
             for lane in self.lanes:
-                lane.leave(keeps_delivered=False)
+                for lease in lane.leases():
+                    is_blamed = lease.has_begun and not lease.job.stopping
+                    lease.settle(if_begun if is_blamed else RELEASE)
+                lane.leave()
             await asyncio.wait(self.lanes.values(), timeout=patience)
         if self.lanes:
             for lane in self.lanes:
@@ -134,58 +135,64 @@ class Intake:
 
 
 class Lane(Worker):
-    """Works on one queue. Without `hand_over`, it receives only in `get`."""
+    """Works on a set of queues, in one session. Without `hand_over`, it receives only in `get`."""
 
     def __init__(
         self,
         client: Client,
-        channel: Channel,
+        channels: list[Channel],
         intake: Intake,
         hand_over: Callable[[Lease], None] | None,
+        concurrency: int,
+        is_ranked: bool,
     ) -> None:
-        concurrency = min(max(intake.limit(), 1), 65535)
-        self._channel, self._session = channel, Session([channel], new_name(), concurrency)
+        self._session = Session(channels, new_name(), concurrency)
         # The functions are Celery's, and the intake counts the slots, since their number changes.
-        registry = Registry(client, channel.queue)
-        self._feed = Feed(channel, registry, self._session, Slots(concurrency), Threads())
-        super().__init__([self._feed], Limits())
+        unused = self._session, Slots(concurrency), Threads()
+        feeds = [Feed(channel, Registry(client, channel.queue), *unused) for channel in channels]
+        super().__init__(feeds, Limits())
         self.slots = 0
+        self._by_queue = {feed.channel.queue.name: feed for feed in feeds}
+        self._ranks = list(self._by_queue) if is_ranked and len(feeds) > 1 else []
         self._intake, self._hand_over = intake, hand_over
         self._has_started = asyncio.Event()
 
-    async def started(self) -> Fields:
-        """Waits for the session, though not through an outage. Returns the queue's settings."""
+    async def started(self) -> None:
+        """Waits for the session, though not through an outage."""
         with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(self._has_started.wait(), self._channel.timeout)
+            await asyncio.wait_for(self._has_started.wait(), self._feeds[0].channel.timeout)
         if self._error:
             raise self._error
-        return self._channel._settings or {}
 
     async def get(self) -> Lease | None:
         if self._is_draining:
             raise self._error or Error("the session has ended; open another channel")
-        for message in await self._session.receive(1, 0):
-            self.slots += 1
-            return self._lease(message)
-        return None
+        messages = await self._session.receive(1, 0)
+        return self._lease(messages[0]) if messages else None
 
-    def leave(self, keeps_delivered: bool = True) -> None:
-        for lease in self._attempts.values():
-            if isinstance(lease, Lease) and not (keeps_delivered and lease.is_delivered):
+    def leases(self) -> list[Lease]:
+        return [lease for lease in self._attempts.values() if isinstance(lease, Lease)]
+
+    def leave(self) -> None:
+        """Gives back the jobs that kombu has not got, and ends after the others."""
+        for lease in self.leases():
+            if not lease.is_delivered:
                 lease.settle(RELEASE)
         self._drain()
 
     def _on_hung(self, feed: Feed, attempt: Attempt) -> None:
         """Only Celery's pool can end a task."""
-        log.warning(
-            "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
-            "let it read job.stopping, or restart this worker",
-            attempt,
-            attempt.job.stopping,
-        )
+        if isinstance(attempt, Lease) and attempt.has_begun:
+            log.warning(
+                "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
+                "let it read job.stopping, or restart this worker",
+                attempt,
+                attempt.job.stopping,
+            )
 
     def _free_slot(self, feed: Feed) -> None:
-        self._release(1)
+        self.slots -= 1
+        self._intake.changed.set()
 
     def _on_pod_deleted(self) -> None:
         self._intake.on_pod_deleted()
@@ -196,64 +203,34 @@ class Lane(Worker):
     async def _start(self) -> None:
         await self._open(float("inf"))
         self._has_started.set()
-        if self._hand_over:
-            await self._receive()
+        while self._hand_over and (free := await self._intake.wait_for_slots()):
+            if self._is_draining:
+                break
+            for message in await self._receive(min(free, RECEIVE_JOBS)):
+                self._lease(message)
 
-    async def _receive(self) -> None:
-        while (free := await self._intake.wait_for_slots()) and not self._is_draining:
-            count = min(free, RECEIVE_JOBS)
-            if len(self._intake.lanes) == 1:
-                await self._poll(count, POLL_S)
-            elif not await self._take_ready(count):
-                await self._poll(1, SHARED_POLL_S)
-
-    async def _take_ready(self, count: int) -> bool:
-        self.slots += count
-        messages = await self._session.receive(count, 0)
-        self._release(count - len(messages))
-        for message in messages:
-            self._lease(message)
-        return bool(messages)
-
-    async def _poll(self, count: int, wait_s: float) -> None:
-        """Reserves no slot, which would be idle while another queue has jobs."""
-        messages = await self._session.receive(count, wait_s)
-        deadline = self.loop.time() + SLOT_WAIT_S
-        for message in messages:
-            if self._intake.free() > 0:
-                self.slots += 1
-            elif self._is_draining or not await self._take_slot(deadline - self.loop.time()):
-                self._spawn(Attempt(Delivery(self._channel, message)).report(*RELEASE))
-                continue
-            self._lease(message)
-
-    async def _take_slot(self, timeout: float) -> bool:
-        async def take() -> None:
-            await self._intake.wait_for_slots()
-            self.slots += 1
-
-        await asyncio.wait([taking := asyncio.create_task(take())], timeout=timeout)
-        return not taking.cancel()
+    async def _receive(self, count: int) -> list[Message]:
+        for queue in self._ranks:
+            if messages := await self._session.receive(count, 0, only=queue):
+                return messages
+        return await self._session.receive(count, POLL_S)
 
     def _lease(self, message: Message) -> Lease:
-        lease = self._admit(self._feed, message)
+        feed = self._by_queue[message.topic]
+        lease = self._admit(feed, message)
         assert isinstance(lease, Lease)
+        self.slots += 1
 
         async def work() -> None:
             if self._is_draining:
-                self._release(1)  # `_work_on` gives the job back, and other lanes need the slot.
+                self._free_slot(feed)  # `_work_on` gives the job back without that.
             try:
-                await self._work_on(self._feed, lease)
+                await self._work_on(feed, lease)
             finally:
                 lease.reported.set_result(None)
 
         self._spawn(work())
         return lease
-
-    def _release(self, count: int) -> None:
-        if count:
-            self.slots -= count
-            self._intake.changed.set()
 
     def _fail(self, error: BaseException) -> None:
         super()._fail(error)

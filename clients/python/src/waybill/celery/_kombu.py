@@ -18,12 +18,12 @@ from .._errors import Rejected, Unavailable
 from .._outcomes import Stopped
 from .._transport import block
 from .._wire import Fields
-from . import _current, _groups, _loop, _successors
+from . import _current, _groups, _loop, _options, _successors
 from ._consuming import ConsumingChannel
 from ._envelope import CHECKPOINT, to_job
 from ._mailbox import Mailbox, to_transient
-from ._routes import BROADCASTS, REPLIES, UUID, Binding
-from ._server import Server, sender_of, server_of
+from ._routes import BROADCASTS, REPLIES, UUID
+from ._server import Server, server_of
 
 T = TypeVar("T")
 
@@ -75,7 +75,7 @@ class Channel(ConsumingChannel):
     ) -> None:
         exchange, mailboxes = exchange or "amq.direct", self._transport.mailboxes
         if not (topic := self.server.routes.topic_of(exchange)):
-            self.server.routes.bindings.add(Binding(exchange, routing_key, queue))
+            self.server.routes.bind(exchange, routing_key, queue)
             return
         address = routing_key if topic == REPLIES else exchange
         if queue not in mailboxes:
@@ -88,7 +88,7 @@ class Channel(ConsumingChannel):
     def queue_unbind(
         self, queue: str, exchange: str | None = None, routing_key: str = "", *_: Any, **__: Any
     ) -> None:
-        self.server.routes.bindings.discard(Binding(exchange or "amq.direct", routing_key, queue))
+        self.server.routes.unbind(queue, exchange or "amq.direct", routing_key)
 
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
@@ -99,7 +99,7 @@ class Channel(ConsumingChannel):
             if if_empty and server.size(queue):
                 return
             self._purge(queue)
-        server.routes.bindings -= {it for it in list(server.routes.bindings) if it.queue == queue}
+        server.routes.unbind(queue)
 
     def basic_publish(self, message: Fields, exchange: str, routing_key: str, **_: Any) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
@@ -109,8 +109,10 @@ class Channel(ConsumingChannel):
             identity["once"] = True
         try:
             self._publish(message, exchange, routing_key, identity)
-        except Unavailable:
-            message["properties"][FAILED_ID] = identity["messageId"]
+        except Unavailable as error:
+            # `once` needs all brokers. An exchange may have passed the message to another queue.
+            if failed_id or exchange or not error._had_no_effect:
+                message["properties"][FAILED_ID] = identity["messageId"]
             raise
 
     def _persist(self, send: Callable[[], T]) -> T:
@@ -144,7 +146,8 @@ class Channel(ConsumingChannel):
             return self._send_transient(BROADCASTS, to_transient(exchange, message) | identity)
         if topic:
             return topics.post(topic, key if topic == REPLIES else exchange, message)
-        if not (queues := routes.queues(exchange, key)) and not self.deadletter_queue:
+        queues = self._persist(lambda: self._route(exchange, key))
+        if not (queues or self.deadletter_queue):
             raise OperationalError(
                 f"this process knows no queue for exchange {exchange!r} and routing key {key!r}; "
                 "declare the queue in the sender too, as in task_queues"
@@ -155,16 +158,27 @@ class Channel(ConsumingChannel):
             else:
                 self._send_job(queue, message, identity)
 
+    def _route(self, exchange: str, key: str) -> set[str]:
+        if not exchange:
+            return {key}
+
+        async def look() -> set[str]:
+            return self.server.routes.queues(exchange, key)
+
+        patience = self.server.patience(_current.is_in_task())
+        return block(self.server.channel("celery").repeat(look, patience))
+
     def _send_transient(self, topic: str, fields: Fields) -> None:
-        self._persist(lambda: _loop.run(self.server.topics.send(topic, fields)))
+        is_patient = self.server.patience(_current.is_in_task()) > 0
+        self._persist(lambda: _loop.run(self.server.topics.send(topic, fields, is_patient)))
 
     def _send_job(self, queue: str, message: Fields, identity: Fields) -> None:
-        channel = sender_of(self.server.channel(queue))
+        channel = self.server.sender(queue, _current.is_in_task())
         arguments = self.server.routes.arguments_of(queue)
         settings = self._persist(lambda: block(channel.repeat(channel.declare, channel.timeout)))
         if checkpoint := _current.checkpoint_for(message["headers"]):
             message["properties"][CHECKPOINT] = checkpoint
-        job = to_job(message, arguments, self._transport.tenant_header, settings["ordered"])
+        job = to_job(message, arguments, self._transport.options, settings["ordered"])
         job["properties"] |= _current.inherited()
         job |= _successors.identify(message["headers"], channel) or identity
         with _groups.whole() as group:
@@ -191,8 +205,8 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         self.mailboxes: dict[str, Mailbox] = {}
-        self.tenant_header = client.transport_options.get("tenant_header", "tenant")
-        self.full_timeout = float(client.transport_options.get("full_timeout", FULL_TIMEOUT_S))
+        self.options: Fields = client.transport_options
+        self.full_timeout = float(self.options.get("full_timeout", FULL_TIMEOUT_S))
         self.is_draining = False
         self._hub: Any = None
         self._process = os.getpid()
@@ -213,6 +227,7 @@ class Transport(virtual.Transport):
         return {}
 
     def establish_connection(self) -> Any:
+        _options.check(self.options)
         if not (self.server.has_worker or _current.is_in_task()):
             self.server.probe()
         return super().establish_connection()

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from urllib.parse import quote, urlencode
 
 from kombu.utils.json import dumps, loads
+from msgspec.json import encode
 
 from .._channel import POLL_S, AsyncChannel, QueueSpec
 from .._client import Client
@@ -33,6 +34,10 @@ class Topic(AsyncChannel):
 
     async def declare(self) -> Fields:
         return {}
+
+    async def send_as_is(self, message: Fields) -> None:
+        """Makes one try."""
+        await self._submit("send", encode(message))
 
     def _note_missing(self, error: Error) -> Error:
         return error
@@ -56,9 +61,10 @@ class Topics:
             self._topics[usual, name] = Topic(QueueSpec(quote(name)), plain, self._client._channel)
         return self._topics[usual, name]
 
-    async def send(self, topic: str, fields: Fields) -> None:
+    async def send(self, topic: str, fields: Fields, is_patient: bool = True) -> None:
+        channel = self.get(topic)
         try:
-            await self.get(topic).send(fields)
+            await (channel.send(fields) if is_patient else channel.send_as_is(fields))
         except Rejected as error:
             raise advise(error, topic) from None
 

@@ -1,13 +1,17 @@
 """Turns the end of a task into the outcome of its job, and the stop of a job into its end."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
+import concurrent.futures
 import contextlib
+import os
 import signal
 import time
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, Literal
 
-from billiard.einfo import ExceptionInfo
-from celery.exceptions import Ignore, Retry
+from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
+from celery.exceptions import Ignore, Retry, TaskRevokedError, WorkerLostError
+from celery.utils.functional import noop
 from celery.worker import request, state
 from kombu.exceptions import DecodeError
 
@@ -17,21 +21,50 @@ from .._wire import log, printable
 from . import _loop
 from ._current import DELIVERY
 from ._ends import RECORDED
-from ._intake import ACK, Lease
+from ._intake import ACK, REVOKED, Lease
 
 KILL_AFTER_S = 30
+
+
+@dataclass
+class Course:
+    """What Celery has done with a task."""
+
+    # The types of the events that it has issued, even if events are off.
+    events: set[str] = field(default_factory=set)
+    answer: Literal["ack", "reject", "requeue"] | None = None
+    error: str | None = None
+    retry: str = ""
+    # Whether Celery has stored the failure, and called its errbacks and signals.
+    is_recorded: bool = True
+
+    def outcome(self) -> Outcome:
+        if "task-revoked" in self.events:
+            return REVOKED
+        if self.answer == "requeue":
+            return "nack", {"error": self.error}
+        if "task-retried" in self.events:
+            return "ack", {"result": {"retry": self.retry}}
+        if "task-succeeded" in self.events or (self.answer == "ack" and not self.error):
+            return ACK
+        failure = {"retry": False, "error": self.error or "rejected"}
+        if self.is_recorded:
+            return "nack", failure | {"result": RECORDED}
+        # Without an answer, Celery expects the task to come back. That must use an attempt.
+        return "nack", failure if self.answer else {"error": self.error}
 
 
 class Request(request.Request):
     """It is mixed into each task's own class of requests, in the worker's main process."""
 
     pool: Any
-    _error: str | None = None
-    _success = ACK
+    _is_deciding = False
 
     def __init_subclass__(cls) -> None:
-        # Celery derives a last class, whose `on_success` calls no other.
-        if not (on_success := vars(cls).get("on_success")):
+        # Celery derives a last class, whose two methods call no others.
+        on_success = vars(cls).get("on_success")
+        execute = vars(cls).get("execute_using_pool")
+        if not (on_success and execute):
             return
 
         def on_return(self: Request, returned: Any, **options: Any) -> Any:
@@ -41,14 +74,23 @@ class Request(request.Request):
                 return self._end_stopped()
             return on_success(self, returned, **options)
 
-        cls.on_success = on_return
+        def execute_and_watch(self: Request, pool: Any, **options: Any) -> Any:
+            running = execute(self, pool, **options)
+            # These pools call nothing back if an error escapes from Celery's own code.
+            if hasattr(running, "f"):
+                running.f.add_done_callback(self._on_thread_end)
+            elif hasattr(running, "link_exception"):
+                running.link_exception(lambda greenlet: self._abandon(greenlet.exception))
+            return running
+
+        cls.on_success, cls.execute_using_pool = on_return, execute_and_watch
 
     def __init__(self, message: Any, *args: Any, **options: Any) -> None:
         self._lease: Lease | None = getattr(message, "lease", None)
+        self._course = Course()
         if self._lease:
             message.properties[DELIVERY] = self._lease.delivery.message.to_fields() | {"body": ""}
-            # Celery would leave these to its loop, which stands still during a shutdown.
-            options |= {"on_ack": message.ack_log_error, "on_reject": message.reject_log_error}
+            options |= {"on_ack": noop, "on_reject": noop}  # `_settle` takes their place.
         try:
             super().__init__(message, *args, **options)
             _hard, _soft = self.time_limits  # Celery would do so only after taking a slot.
@@ -65,38 +107,61 @@ class Request(request.Request):
         return bool(super().revoked())
 
     def on_accepted(self, pid: int, time_accepted: float) -> None:
+        is_here = pid == os.getpid()
+        if is_here and self.revoked():  # A prefetched task has waited inside the pool `threads`.
+            raise TaskRevokedError(self.id)
         super().on_accepted(pid, time_accepted)
-        if self._lease and not self._lease.is_settled:
-            self._lease.on_stop = self._stop
-            if self._lease.job.stopping:
+        if not (lease := self._lease):
+            return
+        lease.has_begun = True
+        if not lease.is_settled:
+            lease.on_stop = self._stop
+            if lease.job.stopping:
                 self._stop()
+        elif is_here or self.pool.is_green:
+            # The task may kill this process, and after an early ack it must not run again.
+            concurrent.futures.wait([lease.reported], lease.delivery.channel.timeout)
 
     def on_timeout(self, soft: bool, timeout: float) -> None:
         if not soft:
-            self._error = f"TimeLimitExceeded: the task has run for over {timeout} s"
+            self._course.error = f"TimeLimitExceeded: the task has run for over {timeout} s"
         super().on_timeout(soft, timeout)
 
-    def on_failure(self, exc_info: Any, *args: Any, **options: Any) -> Any:
-        error = exc_info.exception
-        if type(error).__name__ == "ExceptionWithTraceback":
+    def on_failure(
+        self, exc_info: Any, send_failed_event: bool = True, return_ok: bool = False
+    ) -> None:
+        """Celery acknowledges before it says what the end is, or raises without doing either."""
+        error, course = exc_info.exception, self._course
+        if isinstance(error, ExceptionWithTraceback):
             error = error.exc
-        if isinstance(error, Retry):
-            self._success = "ack", {"result": {"retry": printable(str(error)[:1000])}}
-        elif self._is_stopped() or isinstance(error, Stopped):
+        if not isinstance(error, Retry) and (self._is_stopped() or isinstance(error, Stopped)):
             return self._end_stopped()
-        elif not isinstance(error, Ignore):
+        if isinstance(error, Retry | WorkerLostError):
+            course.retry = printable(str(error)[:1000])
+        if not isinstance(error, Retry | Ignore):
             first_line = describe(error).partition("\n")[0]
-            self._error = describe(Fail(f"{first_line}\n{exc_info.traceback.rstrip()}"))
-        return super().on_failure(exc_info, *args, **options)
+            course.error = describe(Fail(f"{first_line}\n{exc_info.traceback.rstrip()}"))
+        # With `return_ok`, the task's own process has recorded the failure.
+        course.is_recorded, self._is_deciding = return_ok, True
+        try:
+            super().on_failure(exc_info, send_failed_event, return_ok)
+            course.is_recorded = return_ok or course.answer is not None
+        finally:
+            self._is_deciding = False
+            self._settle()
+
+    def send_event(self, type: str, **fields: Any) -> None:
+        self._course.events.add(type)
+        super().send_event(type, **fields)
 
     def acknowledge(self) -> None:
-        if self._lease:
-            self._lease.settle(self._failure() if self._error else self._success)
+        self._course.answer = self._course.answer or "ack"
+        self._settle()
         super().acknowledge()
 
     def reject(self, requeue: bool = False) -> None:
-        if self._lease:
-            self._lease.settle(("nack", {"error": self._error}) if requeue else self._failure())
+        self._course.answer = self._course.answer or ("requeue" if requeue else "reject")
+        self._settle()
         super().reject(requeue)
 
     def cancel(self, *args: Any, **options: Any) -> None:
@@ -105,13 +170,19 @@ class Request(request.Request):
             self._lease.job.stopping = self._lease.job.stopping or "shutdown"
         super().cancel(*args, **options)
 
-    def _announce_revoked(self, *args: Any, **options: Any) -> None:
-        if self._lease and not self._lease.is_settled:
-            self._lease.is_revoked = True
-        super()._announce_revoked(*args, **options)
+    def _settle(self) -> None:
+        """The only place where Celery's decision becomes the job's outcome."""
+        if self._lease and not self._is_deciding:
+            self.message.channel.settle(self.message.delivery_tag, self._course.outcome())
 
-    def _failure(self) -> Outcome:
-        return "nack", {"retry": False, "error": self._error or "rejected", "result": RECORDED}
+    def _on_thread_end(self, future: concurrent.futures.Future[None]) -> None:
+        if not future.cancelled() and (error := future.exception()):
+            self._abandon(error)
+
+    def _abandon(self, error: BaseException) -> None:
+        state.task_ready(self)
+        self._course.error, self._course.is_recorded = describe(error), False
+        self._settle()
 
     def _is_stopped(self) -> bool:
         return bool(self._lease and self._lease.job.stopping and not self.acknowledged)

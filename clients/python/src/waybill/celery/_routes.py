@@ -1,13 +1,14 @@
-"""Exchanges and bindings. The server stores none, so each process routes by those that it knows."""
+"""Exchanges and bindings. A sender routes by its own, and by those that others have shared."""
 
 import contextlib
 import functools
 import re
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._wire import Fields
+from ._shared import Binding, Shared
 
 BROADCASTS, REPLIES, EVENTS = (
     f"%TRANSIENT%celery-{name}" for name in ("broadcasts", "replies", "events")
@@ -17,17 +18,12 @@ UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 apps: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-class Binding(NamedTuple):
-    exchange: str
-    key: str
-    queue: str
-
-
 class Routes:
-    def __init__(self, serves: Callable[[Any], bool]) -> None:
+    def __init__(self, serves: Callable[[Any], bool], shared: Shared) -> None:
+        self._shared = shared
         self._serves = functools.lru_cache(maxsize=256)(serves)
         self.exchange_types: dict[str, str] = {}
-        self.bindings: set[Binding] = set()
+        self._bindings: set[Binding] = set()
         # Of each queue that was declared as a job queue.
         self.arguments: dict[str, Fields] = {}
 
@@ -44,15 +40,37 @@ class Routes:
         """The sender of a reply knows only the name, which its receiver has generated."""
         return queue not in self.arguments and bool(UUID.search(queue))
 
+    def bind(self, exchange: str, key: str, queue: str) -> None:
+        binding = Binding(exchange, key, queue, self._type_of(exchange) == "topic")
+        if binding in self._bindings:
+            return
+        self._bindings.add(binding)
+        # Celery binds each queue under its own name, and then sends to it without the exchange.
+        if (binding.is_pattern or key != queue) and not self.is_reply_queue(queue):
+            self._shared.bind(binding)
+
+    def unbind(self, queue: str, exchange: str | None = None, key: str = "") -> None:
+        """Without an exchange, it removes all bindings of the queue."""
+        is_temporary = queue.endswith(".pidbox") or self.is_reply_queue(queue)
+        shared = set() if is_temporary else self._shared.bindings()
+        for binding in self._bindings | shared:
+            is_meant = not exchange or (binding.exchange, binding.key) == (exchange, key)
+            if binding.queue == queue and is_meant:
+                self._bindings.discard(binding)
+                if binding in shared:
+                    self._shared.unbind(binding)
+
     def queues(self, exchange: str, key: str) -> set[str]:
-        if not exchange:
-            return {key}
-        bound = {(it.key, it.queue) for it in list(self.bindings) if it.exchange == exchange}
-        for queue, binding in bindings_of(self._apps(), exchange):
-            bound.add((binding.routing_key, queue.name))
-        if self._type_of(exchange) == "topic":
-            return {queue for pattern, queue in bound if matches(pattern, key)}
-        return {queue for exact, queue in bound if exact == key}
+        is_pattern = self._type_of(exchange) == "topic"
+        bindings = [*self._bindings, *self._shared.bindings()]
+        for queue, stated in bindings_of(self._apps(), exchange):
+            bindings.append(Binding(exchange, stated.routing_key, queue.name, is_pattern))
+        return {
+            binding.queue
+            for binding in bindings
+            if binding.exchange == exchange
+            and (matches(binding.key, key) if binding.is_pattern else binding.key == key)
+        }
 
     def arguments_of(self, queue: str) -> Fields:
         if queue in self.arguments:
@@ -102,5 +120,6 @@ def task_queues(app: Any) -> list[str]:
 def follow_routes(app: Any) -> None:
     """Routing a task adds its queue to the application's."""
     for name, task in list(app.tasks.items()):
+        options = {key: getattr(task, key, None) for key in ("queue", "exchange", "routing_key")}
         with contextlib.suppress(Exception):  # A router may need the arguments of a real call.
-            app.amqp.router.route(dict(task._get_exec_options()), name, (), {}, task)
+            app.amqp.router.route(options, name, (), {}, task)

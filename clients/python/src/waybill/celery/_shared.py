@@ -1,0 +1,135 @@
+"""What all of Celery's processes must know: bindings and revocations. One job queue keeps both.
+
+A binding is a paused schedule, which lasts until it is deleted. A revocation is a cancelled job,
+which retention removes. No worker reads the queue.
+"""
+
+import hashlib
+import math
+import time
+from collections.abc import Iterator
+from urllib.parse import urlencode
+
+from msgspec import Struct
+from msgspec.json import decode, encode
+
+from .._channel import Channel, QueueSpec
+from .._client import Client
+from .._errors import Rejected, Unavailable
+from .._transport import block
+from .._wire import Fields
+from . import _loop
+from ._envelope import name_of
+from ._options import warn_once
+
+QUEUE = "celery-shared"
+# A sender uses the bindings for this long, so whoever adds one waits for as long.
+FRESH_S = 0.25
+LIST_S, AWAY_PAUSE_S, REFUSED_PAUSE_S = 10, 5, 60
+IDS_PER_JOB = 1000
+
+
+class Binding(Struct, frozen=True):
+    exchange: str
+    key: str
+    queue: str
+    is_pattern: bool = False
+
+    def path(self) -> str:
+        digest = hashlib.sha256(encode(self)).hexdigest()[:16]
+        name = f"{name_of(self.exchange)[:48]}:{name_of(self.queue)[:48]}:{digest}"
+        return f"queues/{QUEUE}/schedules/{name}"
+
+
+class Shared:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._bindings: set[Binding] | None = None
+        self._fresh_until = -math.inf
+
+    def bindings(self) -> set[Binding]:
+        """While their broker is away, the last ones read still hold. Raises `Unavailable`."""
+        now = time.monotonic()
+        if self._bindings is not None and now < self._fresh_until:
+            return self._bindings
+        try:
+            schedules = self._list(f"queues/{QUEUE}/schedules", "schedules", {"max": 1000})
+            jobs = [entry["job"] for entry in schedules if entry["job"].get("tag") == "binding"]
+            self._bindings = {decode(job["body"], type=Binding) for job in jobs}
+            self._fresh_until = now + FRESH_S
+        except Rejected as error:
+            warn("a send reaches only the queues that its own process has bound", error)
+            self._bindings = set()
+            self._fresh_until = now + REFUSED_PAUSE_S
+        except Unavailable:
+            if self._bindings is None:
+                raise
+            self._fresh_until = time.monotonic() + AWAY_PAUSE_S
+        return self._bindings
+
+    def bind(self, binding: Binding) -> None:
+        """An outage holds up neither a worker's start nor a send that needs no exchange."""
+
+        async def store(is_blocking: bool, patience: float) -> None:
+            channel = self._channel(is_blocking)
+            job = {"tag": "binding", "body": encode(binding).decode()}
+            body = encode({"cron": "0 0 1 1 *", "paused": True, "job": job})
+            try:
+                await channel.repeat(channel.declare, patience)
+                call = channel.transport.call
+                await channel.repeat(lambda: call("PUT", binding.path(), body), patience)
+            except Rejected as error:
+                warn("other processes do not learn the bindings of this one", error)
+
+        try:
+            if binding not in self.bindings():
+                block(store(is_blocking=True, patience=0))
+                if self._channel(is_blocking=True)._settings is not None:
+                    time.sleep(FRESH_S)
+        except Unavailable:
+            _loop.start(store(is_blocking=False, patience=math.inf))
+
+    def unbind(self, binding: Binding) -> None:
+        block(self._channel(is_blocking=True).transport.call("DELETE", binding.path()))
+        self._fresh_until = -math.inf
+
+    def revoke(self, ids: list[str], sender: Channel) -> None:
+        try:
+            for start in range(0, len(ids), IDS_PER_JOB):
+                job = {"tag": "revocation", "body": ids[start : start + IDS_PER_JOB]}
+                block(sender.cancel(block(sender.send(job))))
+        except Rejected as error:
+            warn("only the running workers remember a revocation", error)
+
+    def revoked(self, since_ms: float) -> Iterator[str]:
+        """Yields the ids of tasks, newest first. Raises `Unavailable` if some may be missing."""
+        query = {"state": "cancelled", "tag": "revocation", "include": "message", "max": 200}
+        try:
+            for job in self._list(f"{self._channel(is_blocking=True).path}/jobs", "jobs", query):
+                if "message" in job and job["endedAt"] >= since_ms:
+                    yield from decode(job["message"]["body"], type=list[str])
+        except Rejected as error:
+            warn("this worker learns revocations only from running workers", error)
+
+    def _list(self, path: str, name: str, query: Fields) -> Iterator[Fields]:
+        transport = self._channel(is_blocking=True).transport
+        while True:
+            try:
+                page = block(transport.call("GET", f"{path}?{urlencode(query)}", timeout=LIST_S))
+            except Rejected as error:
+                if error.code.endswith("NOT_FOUND"):  # Nobody has stored anything yet.
+                    return
+                raise
+            yield from page[name]
+            if "next" not in page:
+                break
+            query = query | {"cursor": page["next"]}
+        if away := page.get("unavailable"):
+            raise Unavailable(f"not all brokers respond: {away}")
+
+    def _channel(self, is_blocking: bool) -> Channel:
+        return self._client._channel(QueueSpec(QUEUE), is_blocking)
+
+
+def warn(consequence: str, error: Rejected) -> None:
+    warn_once(f"{consequence}; create the queue {QUEUE}, and let this process use it: {error}")
