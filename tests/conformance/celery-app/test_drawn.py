@@ -103,7 +103,8 @@ def test_a_drawn_application_behaves_as_on_redis(place, server: Waybill, redis, 
     ours = Deployment(stack, folder / "waybill", server.url, f"{url}/2", **settings)
     for site in (theirs, ours):
         site.app.set_current()
-        site.worker(f"-P {pool} -c 2 -Q celery")
+        # With two slots, Celery may store the state RETRY after the end of that retry.
+        site.worker(f"-P {pool} -c 1 -Q celery")
         send(site, calls)
 
     def is_empty_on_waybill() -> bool:
