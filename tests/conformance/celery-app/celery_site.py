@@ -104,9 +104,10 @@ class Deployment:
             options = {"cwd": self.folder, "env": usual | variables, "stdout": log, "stderr": log}
             return self.stack.enter_context(command.running(*words, **options))
 
-    def worker(self, options="-P solo -Q celery", **variables):
+    def worker(self, options="-P solo -Q celery", mingles=False, **variables):
         name = f"w{next(self.numbers)}"
-        line = f"worker -n {name}@shop -l info --without-mingle --without-gossip {options}"
+        line = f"worker -n {name}@shop -l info --without-gossip {options}"
+        line += "" if mingles else " --without-mingle"
         process = self.start(name, line, **variables)
         until("the worker starts", lambda: self.count(f"ready {name}@shop") or process.poll())
         assert process.poll() is None, self.log(name)

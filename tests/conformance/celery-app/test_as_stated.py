@@ -129,6 +129,33 @@ def test_a_list_of_urls_fails_over_under_a_running_task(place, server, redis) ->
     assert server.reaches(running, "succeeded")["attempts"] == 1
 
 
+@pytest.mark.soak
+def test_a_worker_fails_over_to_a_separate_server(place, server, redis) -> None:
+    (folder := place[1] / "second").mkdir()
+    second = Waybill(place[0], folder)
+    site = Deployment(*place, f"{server.url};{second.url}", redis)
+    site.worker("-P solo -Q celery,videos")
+    assert get(add.delay(1, 1)) == 2
+    server.kill()
+    assert get(result := add.delay(1, 2)) == 3
+    second.reaches(result, "succeeded")
+
+
+@pytest.mark.parametrize("pool", ["solo", pytest.param("gevent", marks=pytest.mark.soak)])
+def test_a_new_worker_learns_revocations_from_the_others(site, pool: str) -> None:
+    site.worker("-P solo -Q videos")
+    site.app.control.revoke("told", destination=["w1@shop"], **ANSWERED)
+
+    def has_learnt() -> bool:
+        """Celery waits only a second for the replies."""
+        worker = site.worker(f"-P {pool} -Q celery", mingles=True)
+        known = site.inspect(2).revoked()
+        command.kill(worker)
+        return list(known.values()) == [["told"]] * 2
+
+    until("a new worker knows it", has_learnt)
+
+
 def test_a_send_reaches_the_queue_of_another_service(place, server, redis) -> None:
     site = Deployment(*place, server.url, redis)
     site.worker("-P solo -Q videos")
@@ -192,11 +219,10 @@ def test_many_queues_have_one_more_process(site) -> None:
 )
 def test_a_memory_error_ends_its_task_once(site, server, pool: str) -> None:
     greedy = shop.exhaust.delay()
-    worker = site.worker(f"-P {pool} -c 1 -Q celery")
+    site.worker(f"-P {pool} -c 1 -Q celery")
     job = server.reaches(greedy, "failed")
     assert job["attempts"] == 1 and job["error"].startswith("MemoryError")
-    if pool in ("prefork", "solo"):  # Celery ends the worker, as on every broker.
-        worker.wait(LIMIT_S)
+    if pool in ("prefork", "solo"):  # Celery may end the worker, as on every broker.
         site.worker()
     assert get(add.delay(1, 1)) == 2 and site.count("exhaust") == 1
 

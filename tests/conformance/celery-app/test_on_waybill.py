@@ -285,7 +285,7 @@ def test_a_pod_needs_only_its_variables_and_its_queue(place, redis):
     variables = {"ENDPOINT": server.address, "ACCESS_KEY": "app", "SECRET_KEY": "s/cret"}
     variables |= {"NAMESPACE": "shop", "QUEUE": "renders", "CONCURRENCY": "5"}
     variables = {f"WAYBILL_{name}": it for name, it in variables.items()}
-    site.worker("-P threads --time-limit 14400", **variables)
+    site.worker("-P threads --time-limit 14400", mingles=True, **variables)
 
     results = [gated.apply_async(["gate"], queue="renders") for _ in range(5)]
     site.noted("begin gate", 5)
