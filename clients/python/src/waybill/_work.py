@@ -143,7 +143,9 @@ def check_count(name: str, value: int | None, most: float = math.inf) -> None:
 def concurrency_or_variable(given: int | None, default: int = 1) -> int:
     if given is not None:
         return given
-    text = os.environ.get("WAYBILL_CONCURRENCY", "").strip() or str(default)
+    text = os.environ.get("WAYBILL_CONCURRENCY", "").strip()
+    if not text:
+        return default
     if not text.isdecimal():
         raise ValueError(f"WAYBILL_CONCURRENCY must be a whole number, not {text!r}")
     check_count("WAYBILL_CONCURRENCY", int(text), CONCURRENCY_MAX)
