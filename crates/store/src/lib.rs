@@ -70,7 +70,7 @@ pub use engine::commit::{Commit, Committed};
 pub use engine::stats::Stats;
 pub use engine::truncate::live_scan::LiveScan;
 pub use engine::truncate::pinned::{PinnedBytes, Pins, QueuePins};
-pub use engine::truncate::room::ReservedSpace;
+pub use engine::truncate::room::{ReservedSpace, TruncationNeed};
 pub use engine::truncate::{Truncation, TruncationPlan};
 pub use error::StoreError;
 pub use keys::posting::KeyHash;

@@ -12,10 +12,9 @@ use tokio::task::coop::consume_budget;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::job::results;
-use waybill_store::{DiskUsage, Entry, Pins, QueueKey, Store, StoreError};
+use waybill_store::{Entry, Pins, QueueKey, Store, StoreError};
 
-use super::Retainer;
-use super::plan::{Policy, budget};
+use super::{Retainer, policy};
 use crate::core::state::queues::queues;
 use crate::rows::join::JOIN_TOPIC;
 use crate::rows::meta::Uptime;
@@ -73,15 +72,14 @@ impl Tail {
 
 impl Retainer {
     /// Chooses the messages that fit, among those that are not yet too old.
+    ///
+    /// `space` is the size that the log may have.
     pub(super) async fn awaited(
         &self,
-        policy: Policy,
-        disk: Option<DiskUsage>,
+        space: u64,
         uptime: &Uptime,
     ) -> Result<AwaitedMessages, StoreError> {
-        let store = &self.state.store;
-        let log_bytes = store.segments().iter().map(|it| it.end.saturating_sub(it.base)).sum();
-        let space = budget(policy, log_bytes, disk).0;
+        let policy = policy(self);
         let mut awaited = AwaitedMessages::default();
         let share = (space / LOG_DIVISOR).min(BYTES_MAX);
         let is_young = |stored_ms: i64| uptime.age_ms(stored_ms) <= policy.age_ms;

@@ -8,16 +8,14 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::pass::Retention;
-use super::plan::{Plan, Policy, TruncationCause, plan};
 use super::policy;
+use super::space::{Level, Plan, Policy, TruncationCause, due, log_bytes};
 use crate::core::state::floor::UnreadCount;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
 
 /// Warn when a sixth of the retention time remains.
 const AGE_MARGIN_DIVISOR: i64 = 6;
-/// Warn when a twentieth of the allowed space remains.
-const SPACE_MARGIN_DIVISOR: u64 = 20;
 /// Interval between forecasts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -43,9 +41,9 @@ impl Retention<'_> {
         let policy = policy(retainer);
         let uptime = self.uptime(retainer);
         let segments = self.segments_to_judge(retainer, &uptime).await?;
-        let disk = retainer.limited_disk(policy)?;
-        let soon_ms = policy.age_ms / AGE_MARGIN_DIVISOR;
-        let soon = plan(uptime.now().saturating_add(soon_ms), sooner(policy), &segments, disk);
+        let limit = retainer.disk_facts()?.log_limit(policy, log_bytes(&segments), Level::Warning);
+        let soon_ms = uptime.now().saturating_add(policy.age_ms / AGE_MARGIN_DIVISOR);
+        let soon = due(&segments, soon_ms.saturating_sub(policy.age_ms), limit);
         let mut unread = match soon.start() {
             Some(start) => retainer.unread(&*self.cut_at(start).await?).await?,
             None => Vec::new(),
@@ -85,14 +83,6 @@ impl Retention<'_> {
     pub(crate) fn expiring(&self) -> Vec<UnreadCount> {
         self.state.lock().forecast.unread.clone()
     }
-}
-
-/// Tightens the space limits by the warning margin.
-fn sooner(policy: Policy) -> Policy {
-    let most = |value: u64| value - value / SPACE_MARGIN_DIVISOR;
-    let disk_max_percent =
-        if policy.disk_max_percent < 100 { most(policy.disk_max_percent) } else { 100 };
-    Policy { disk_max_percent, log_bytes_max: most(policy.log_bytes_max), ..policy }
 }
 
 /// Returns the minutes until the first segment is too old, or `None` if only space is the cause.

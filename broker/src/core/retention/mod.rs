@@ -2,16 +2,14 @@
 //!
 //! It may use `receive` and the layers below it, but not `inspect`.
 //!
-//! - `plan`: chooses the segments to drop; pure
-//! - `fit`: whether truncations fit on a nearly full disk; pure
+//! - `space`: the one account of space, which decides what goes and who waits; pure
+//! - `measure`: the facts for that account
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
-//! - `early`: a truncation that cannot wait, because the rows are large
 //! - `pins`, `failed`, `awaited`: the queued messages, dead letters and results to keep
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
-//! - `space`: the disk as retention counts it, and whether a transfer from another broker fits
 //! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
 //!
 //! # Rules
@@ -36,18 +34,16 @@
 //!   shrinking the log to nothing would not help.
 
 mod awaited;
-mod early;
 mod failed;
-mod fit;
 mod forecast;
 mod leases;
 mod lite_expiry;
 mod lite_unread;
+mod measure;
 mod pass;
 mod pins;
-mod plan;
 mod purge;
-mod space;
+pub mod space;
 mod state;
 mod unread;
 mod uptime;
@@ -60,7 +56,7 @@ use crate::core::state::State;
 
 pub use crate::rows::meta::Uptime;
 pub(crate) use pass::Retention;
-pub use plan::{PinReason, Plan, Policy, TruncationCause, plan};
+pub use space::{PinReason, Policy};
 pub use state::RetentionReport;
 pub(crate) use state::RetentionState;
 

@@ -1,6 +1,9 @@
 //! One retention pass over the log.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,15 +11,15 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::awaited::AwaitedMessages;
-use super::pins::{Arrivals, PinScope};
-use super::plan::{
-    Obstacles, PinReason, Plan, Policy, Pressure, TruncationCause, plan, plan_around,
+use super::pins::PinScope;
+use super::space::{
+    Arrivals, PinReason, PinnedLog, Plan, Policy, SpacePlan, TruncationCause, divide,
 };
 use super::state::{RetentionReport, RetentionState};
 use super::{Retainer, policy};
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
-use waybill_store::{Health, Pins, SegmentInfo, Truncation};
+use waybill_store::{Health, Pins, SegmentInfo, Store, StoreError, Truncation};
 
 /// Interval between warnings about lack of space.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,12 +29,15 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 const ASLEEP_MS: i64 = 60_000;
 /// Log bytes scanned per step in search of a message whose topic still exists.
 const LIVING_BYTES: u64 = 4 * 1024 * 1024;
-/// A truncation must free this multiple of the bytes it restates, or the log could grow from it.
-const GAIN_FACTOR: u64 = 2;
-/// One truncation moves at most this many segments' worth, which bounds the space that it needs.
-const MOVE_SEGMENTS: u64 = 4;
-/// With a full bucket or cache, it moves only this part of a segment.
-const FULL_DISK_MOVE_DIVISOR: u64 = 4;
+
+/// A planned truncation, with the pins that it was planned around.
+struct Choice {
+    plan: Plan,
+    pins: Pins,
+    keep: PinScope,
+    /// The end of the segments whose messages end for their age, even if those segments stay.
+    expired: u64,
+}
 
 /// Retention at work on the current core, with state that outlives that core.
 pub(crate) struct Retention<'a> {
@@ -116,154 +122,150 @@ impl Retention<'_> {
             return Ok(RetentionReport { dropped: 0, moved: 0, remaining: 1, ..self.report() });
         }
         store.wait_for_compaction().await;
-        let is_full = retainer.is_volume_full();
-        if is_full {
+        if retainer.is_volume_full() {
             retainer.append.forget_delayed_of_deleted_topics().await?;
         }
         if retainer.append.lacks_space() {
             retainer.append.forget_cancelled_delayed().await?;
         }
-        let disk = retainer.limited_disk(policy)?;
-        let space = self.scarce_space().await?;
-        self.state.lock().is_tight = false;
-        let may_fill = space.is_some_and(|space| retainer.needs_free_space(space.restated));
         let uptime = self.uptime(retainer);
-        let mut segments = self.segments_to_judge(retainer, &uptime).await?;
-        if space.is_some() && disk.is_none() {
-            // No ratio frees this disk, but these segments can go without the loss of a message.
-            let first = retainer.first_unpinned(PinScope::Nothing, |_| true)?;
-            segments.iter_mut().filter(|it| it.end <= first).for_each(|it| it.newest_ms = None);
-        }
-        let wanted = plan(uptime.now(), policy, &segments, disk);
-        if let Some(space) = space.filter(|_| may_fill)
-            && let Some(disk) = disk
-            && let Some(early) = self.plan_for_rows(policy, &segments, disk, space).await?
+        let space = divide(self.measure(policy, &uptime).await?, policy, uptime.now());
         {
-            let done = self.truncate(early.start, 0, &early.pins, PinScope::All, true).await?;
-            return Ok(self.conclude(early.plan, done, RetentionReport::default(), early.pinned));
+            let mut state = self.state.lock();
+            state.urgent_at = space.next_pass_at;
+            state.is_tight = space.is_tight;
         }
-        let Some(expire) = wanted.start() else {
-            if wanted.excess > 0 || wanted.filled_by_others {
-                self.warn_of_excess(&wanted, policy, None);
-            }
+        if let Some(early) = self.choose_early(&space, &uptime).await? {
+            return self.carry_out(early, &space, RetentionReport::default()).await;
+        }
+        let Some(expire) = space.due.start() else {
+            self.warn_of_excess(&space.due, &space, None);
             return Ok(self.remember(RetentionReport::default(), 0));
         };
-
-        let size = segments.first().map_or(0, |first| first.end - first.base);
-        let move_max = match store.health() {
-            Health::DiskFull if store.has_objects() => size / FULL_DISK_MOVE_DIVISOR,
-            _ => size.max(store.batch_bytes_max()) * MOVE_SEGMENTS,
-        };
-        let pressure = self.pressure(policy, disk);
-        let newest_ms = segments.last().and_then(|active| active.newest_ms);
-        let oldest_ms = uptime.now().saturating_sub(policy.age_ms);
-        let arrivals = if is_full && newest_ms.is_some_and(|newest_ms| newest_ms < oldest_ms) {
-            Arrivals::Expired
-        } else if is_full || wanted.excess_now > 0 {
-            Arrivals::Unfinished
+        let mut choice = self.choose(&space, expire, &uptime).await?;
+        let plan = &choice.plan;
+        let mut report = RetentionReport::default();
+        if plan.excess > 0 {
+            report.pinned = plan.pinned;
+            report.pinned_by = plan.pinned_by;
         } else {
-            Arrivals::All
+            report.postponed = plan.pinned;
+        }
+        self.warn_of_excess(plan, &space, report.pinned_by);
+        let start = match plan.start() {
+            Some(start) if space.is_worthwhile(plan) => start,
+            _ => {
+                report.postponed += plan.drop.len() + plan.remaining;
+                debug!(?report, "a truncation would free too little space");
+                return Ok(self.remember(report, plan.pinned_bytes));
+            }
         };
-        let expired = wanted.end_of_expired();
-        let (mut plan, mut keep, mut pinned) = (wanted, PinScope::Waiting, 0);
-        // A disk that is about to fill needs its space for unfinished jobs.
-        let can_spare =
-            !may_fill && matches!(pressure, Pressure::Usual) && store.health() != Health::DiskFull;
-        let awaited = if can_spare {
-            retainer.awaited(policy, disk, &uptime).await?
+        self.remember(report, plan.pinned_bytes);
+        if expire > start.max(choice.expired) {
+            // The segments up to `expire` stay for now, and so do their young messages. Only those
+            // give way that arrived there, and whose bytes lie in the dropped ones.
+            for (queue, min) in store.mins_from(expire).await? {
+                let pins = choice.pins.entry(queue).or_default();
+                pins.arrivals_from = pins.arrivals_from.max(min);
+            }
+        }
+        self.carry_out(choice, &space, report).await
+    }
+
+    /// Finds the pinned messages, and plans around them. The segments before `expire` are due.
+    async fn choose(
+        &self,
+        space: &SpacePlan,
+        expire: u64,
+        uptime: &Uptime,
+    ) -> Result<Choice, StoreError> {
+        let retainer = &*self.retainer;
+        let awaited = if space.spares_results {
+            retainer.awaited(space.limit.bytes, uptime).await?
         } else {
             AwaitedMessages::default()
         };
-        let mut pins = awaited.added_to(retainer.pins(keep, arrivals).await);
-        let end = segments.last().map_or(expire, |active| active.end);
+        let mut keep = PinScope::Waiting;
+        let mut pins = awaited.added_to(retainer.pins(keep, space.arrivals).await);
+        let mut plan = Plan::default();
+        let end = space.segments_end();
         // Most passes need to know only the segments that are due. As a last resort, messages that
         // only wait for their redelivery give way, like any other unconsumed message.
         for (until, kept) in [(expire, keep), (end, keep), (end, PinScope::Leased)] {
             if kept != keep {
-                let fewer = awaited.added_to(retainer.pins(kept, arrivals).await);
+                let fewer = awaited.added_to(retainer.pins(kept, space.arrivals).await);
                 if fewer == pins {
                     break;
                 }
-                (pins, keep) = (fewer, kept);
+                pins = fewer;
+                keep = kept;
             }
-            let bytes = store.pinned_bytes(until, expire, &pins).await?;
-            let obstacles = Obstacles { bytes, until, move_max, space, pressure };
-            pinned = segments.iter().map(|segment| obstacles.of(segment)).sum();
-            plan = plan_around(uptime.now(), policy, &segments, disk, &obstacles);
+            let pinned = retainer.state.store.pinned_bytes(until, expire, &pins).await?;
+            plan = space.choose(until, pinned);
             if plan.excess == 0 {
                 break;
             }
         }
-        let mut report = RetentionReport::default();
-        if plan.excess > 0 {
-            (report.pinned, report.pinned_by) = (plan.pinned, plan.pinned_by);
-        } else {
-            report.postponed = plan.pinned;
-        }
-        if plan.excess > 0 || plan.filled_by_others {
-            self.warn_of_excess(&plan, policy, report.pinned_by);
-        }
-        let restated_bytes = self.state.lock().restated_bytes;
-        let is_worthwhile =
-            is_full || plan.remaining > 0 || plan.bytes() >= GAIN_FACTOR * restated_bytes;
-        let Some(start) = plan.start().filter(|_| is_worthwhile) else {
-            report.postponed += plan.drop.len() + plan.remaining;
-            debug!(?report, restated_bytes, "a truncation would free too little space");
-            return Ok(self.remember(report, pinned));
-        };
-        self.remember(report, pinned);
-        if expire > start.max(expired) {
-            // The segments up to `expire` stay for now, and so do their young messages. Only those
-            // give way that arrived there, and whose bytes lie in the dropped ones.
-            for (queue, min) in store.mins_from(expire).await? {
-                let pins = pins.entry(queue).or_default();
-                pins.arrivals_from = pins.arrivals_from.max(min);
-            }
-        }
-        let done = self.truncate(start, expired, &pins, keep, may_fill).await?;
-        Ok(self.conclude(plan, done, report, pinned))
+        Ok(Choice { plan, pins, keep, expired: space.due.end_of_expired() })
     }
 
-    /// Records and reports a truncation.
-    fn conclude(
+    /// Plans a truncation now if a later one would have no space to write the rows again.
+    async fn choose_early(
         &self,
-        mut plan: Plan,
-        done: Truncation,
+        space: &SpacePlan,
+        uptime: &Uptime,
+    ) -> Result<Option<Choice>, StoreError> {
+        let retainer = &*self.retainer;
+        if !space.is_tight {
+            return Ok(None);
+        }
+        let Some(until) = space.early_reach(retainer.first_to_keep()?) else { return Ok(None) };
+        let awaited = retainer.awaited(space.limit.bytes, uptime).await?;
+        let keep = PinScope::All;
+        let pins = awaited.added_to(retainer.pins(keep, Arrivals::All).await);
+        let pinned = retainer.state.store.pinned_bytes(until, 0, &pins).await?;
+        Ok(space.choose_early(until, pinned).map(|plan| Choice { plan, pins, keep, expired: 0 }))
+    }
+
+    /// Truncates the log, and records and reports that.
+    async fn carry_out(
+        &self,
+        choice: Choice,
+        space: &SpacePlan,
         report: RetentionReport,
-        pinned: u64,
-    ) -> RetentionReport {
+    ) -> Result<RetentionReport, BrokerError> {
+        let done = self.truncate(&choice, space).await?;
+        let mut plan = choice.plan;
         self.state.lock().restated_bytes = done.restated_bytes;
         plan.drop.retain(|(segment, _)| segment.end <= done.start);
         self.report_truncation(&plan.drop, done);
-        let (dropped, remaining) = (plan.drop.len(), plan.remaining);
-        self.remember(RetentionReport { dropped, remaining, moved: done.moved, ..report }, pinned)
+        let report = RetentionReport {
+            dropped: plan.drop.len(),
+            remaining: plan.remaining,
+            moved: done.moved,
+            ..report
+        };
+        Ok(self.remember(report, plan.pinned_bytes))
     }
 
-    /// Ends the messages before `expire` for all groups, and drops the segments before `start`.
+    /// Ends the chosen messages for all groups, and drops their segments.
     async fn truncate(
         &self,
-        start: u64,
-        expire: u64,
-        pins: &Pins,
-        keep: PinScope,
-        may_fill: bool,
+        choice: &Choice,
+        space: &SpacePlan,
     ) -> Result<Truncation, BrokerError> {
-        let (retainer, store) = (&*self.retainer, self.retainer.state.store());
-        let cut = store.plan_truncation(start, expire, pins).await?;
+        let retainer = &*self.retainer;
+        let store = retainer.state.store();
+        let start = choice.plan.start().unwrap_or(0);
+        let cut = store.plan_truncation(start, choice.expired, &choice.pins).await?;
         let mut mins = cut.mins().clone();
         // A message that has moved earlier may have lost its pin since.
-        for queue in pins.keys() {
+        for queue in choice.pins.keys() {
             mins.entry(*queue).or_insert_with(|| store.bounds(*queue).0);
         }
-        retainer.raise_floor(&mins, keep).await?;
+        retainer.raise_floor(&mins, choice.keep).await?;
         let pins = retainer.pins(PinScope::All, Arrivals::All).await;
-        let truncation = store.truncate(cut, &pins);
-        Ok(if may_fill {
-            let (rows_bytes, _) = self.state.lock().rows_at;
-            retainer.unless_disk_fills(rows_bytes, truncation).await?
-        } else {
-            truncation.await?
-        })
+        Ok(unless_disk_fills(store, space.rows_at_risk, store.truncate(cut, &pins)).await?)
     }
 
     /// Drops messages older than their topic's `reserve.time` and returns their number.
@@ -293,7 +295,8 @@ impl Retention<'_> {
     }
 
     fn remember(&self, report: RetentionReport, pinned_bytes: u64) -> RetentionReport {
-        self.retainer.update_admission(Some((&report, pinned_bytes)));
+        let found = PinnedLog { bytes: pinned_bytes, beyond_limit_by: report.pinned_by };
+        self.retainer.update_admission(Some(found));
         self.state.lock().last = report;
         report
     }
@@ -322,16 +325,19 @@ impl Retention<'_> {
         );
     }
 
-    fn warn_of_excess(&self, plan: &Plan, policy: Policy, pinned_by: Option<PinReason>) {
+    fn warn_of_excess(&self, plan: &Plan, space: &SpacePlan, pinned_by: Option<PinReason>) {
+        if plan.excess == 0 && !space.limit.filled_by_others {
+            return;
+        }
         let warned = self.state.lock().warned.replace(Instant::now());
         if let Some(warned) = warned.filter(|warned| warned.elapsed() < WARN_INTERVAL) {
             self.state.lock().warned = Some(warned);
             return;
         }
-        let Plan { excess, pinned, filled_by_others, .. } = plan;
-        let (ratio, longest) = (policy.disk_max_percent, policy.log_bytes_max);
+        let Plan { excess, pinned, .. } = plan;
+        let Policy { disk_max_percent: ratio, log_bytes_max: longest, .. } = policy(&self.retainer);
         match pinned_by {
-            _ if *filled_by_others => warn!(
+            _ if space.limit.filled_by_others => warn!(
                 ratio,
                 "other files alone exceed diskMaxUsedSpaceRatio; the log keeps up to 5% of the disk, \
                  and drops its oldest messages beyond that; to keep more, free space or raise the ratio"
@@ -354,4 +360,21 @@ impl Retention<'_> {
             ),
         }
     }
+}
+
+/// Abandons a truncation if the disk fills before it has written [`SpacePlan::rows_at_risk`].
+async fn unless_disk_fills(
+    store: &Store,
+    rows_at_risk: u64,
+    truncation: impl Future<Output = Result<Truncation, StoreError>>,
+) -> Result<Truncation, StoreError> {
+    let mut truncation = pin!(truncation);
+    let safe_from = store.total_restated_bytes() + rows_at_risk;
+    let cannot_finish =
+        || store.total_restated_bytes() < safe_from && store.reserved_space().missing > 0;
+    poll_fn(|context| match truncation.as_mut().poll(context) {
+        Poll::Pending if cannot_finish() => Poll::Ready(Err(StoreError::DiskFull)),
+        progress => progress,
+    })
+    .await
 }

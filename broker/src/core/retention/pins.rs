@@ -1,5 +1,13 @@
 //! The queued messages that retention must keep: leased ones, and unfinished ones of some topics.
 
+use std::collections::HashSet;
+
+use waybill_protocol::internal::job_queue::is_queue_topic;
+use waybill_protocol::internal::transient::is_transient;
+use waybill_protocol::job::results;
+use waybill_protocol::names::dlq_topic;
+
+use super::space::Arrivals;
 use super::{Retainer, policy};
 use crate::core::ledger::Lease;
 use crate::core::state::attributes::keeps_unfinished;
@@ -19,16 +27,6 @@ pub(super) enum PinScope {
     Waiting,
     /// Every row, as it must be after the floor was raised.
     All,
-}
-
-/// The delayed and half messages that their recent arrival in a queue pins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Arrivals {
-    All,
-    /// Those that a group has yet to finish, and all of a topic without groups.
-    Unfinished,
-    /// None, because they are old, although their segment is still the active one.
-    Expired,
 }
 
 impl Retainer {
@@ -80,6 +78,24 @@ impl Retainer {
             }
         }
         Ok(first)
+    }
+
+    /// Returns the position of the first message that must last until the log reaches its limits.
+    ///
+    /// Before that, a truncation may drop only the ended jobs of job queues, their older results,
+    /// and the older messages of transient topics.
+    pub(super) fn first_to_keep(&self) -> Result<u64, StoreError> {
+        let mut of_queues = HashSet::from([JOIN_TOPIC.to_owned()]);
+        for topic in self.state.catalog.topics() {
+            if is_queue_topic(&topic.config.attributes) {
+                let name = &topic.config.topic_name;
+                of_queues.extend([name.clone(), dlq_topic(name), results::topic(name)]);
+            }
+        }
+        self.first_unpinned(PinScope::All, |topic| {
+            let name = &topic.config.topic_name;
+            !of_queues.contains(name) && !is_transient(name)
+        })
     }
 
     fn unpin_arrivals(&self, topic: &TopicInfo, arrivals: Arrivals, pins: &mut Pins) {

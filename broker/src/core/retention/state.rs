@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::Retainer;
-use super::plan::PinReason;
+use super::space::PinReason;
 use crate::core::state::floor::UnreadCount;
 use crate::rows::meta::{UPTIME, Uptime};
 use waybill_store::{Admit, Batch, Keyspace, LiveScan, QueueKey, StoreError};

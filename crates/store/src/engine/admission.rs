@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Shared;
+use super::truncate::room::TruncationNeed;
 use crate::error::StoreError;
 
 /// New messages are rejected while the overlay exceeds this multiple of its checkpoint threshold.
@@ -72,7 +73,8 @@ impl Shared {
 
     /// Checks that copies of this size leave a full disk's last space to acks and restated rows.
     pub(crate) fn admit_copies(&self, bytes: u64) -> Result<(), StoreError> {
-        let needed = bytes + 2 * self.options.segment_bytes / RESERVE;
+        let need = TruncationNeed { copies: bytes, rows: 0, segments: 1 };
+        let needed = need.bytes(self.options.segment_bytes);
         match self.space.is_full() && self.free_bytes() + self.space.spare_bytes() < needed {
             true => Err(StoreError::DiskFull),
             false => Ok(()),

@@ -13,6 +13,33 @@ const QUEUE_BYTES: u64 = 64;
 /// The most that the header and the padding of a record take.
 const RECORD_BYTES: u64 = 48;
 
+/// Copies leave this part of a segment to acks.
+const ACK_DIVISOR: u64 = 8;
+/// Deleting the rows of a segment's messages takes at most this part of a segment.
+const DELETION_DIVISOR: u64 = 6;
+
+/// What a truncation writes before it frees anything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TruncationNeed {
+    /// The bytes of the pinned messages that it copies.
+    pub copies: u64,
+    /// The bytes of the rows that it restates.
+    pub rows: u64,
+    /// The number of segments that it drops.
+    pub segments: u64,
+}
+
+impl TruncationNeed {
+    /// Returns the space that it needs in a log with segments of this size.
+    #[must_use]
+    pub fn bytes(self, segment: u64) -> u64 {
+        let for_acks = if self.copies > 0 { segment / ACK_DIVISOR } else { 0 };
+        // Admission keeps enough space for the deletions of one segment.
+        let deletions = self.segments.saturating_sub(1) * (segment / DELETION_DIVISOR);
+        self.copies + self.rows + for_acks + deletions
+    }
+}
+
 /// The space that the log has set aside on its disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReservedSpace {

@@ -1,34 +1,17 @@
-//! Chooses the log segments to drop. Pure.
+//! Chooses the log segments to drop.
 
-use std::collections::BTreeMap;
+use waybill_store::{PinnedBytes, SegmentInfo};
 
-use waybill_store::{DiskUsage, PinnedBytes, SegmentInfo};
-
+use super::PinnedBySegment;
 use super::fit::{SegmentCost, TruncationSpace};
+use super::margins::Pressure;
 
-/// The log may always use 1/`OWN_SHARE` of the disk, since freeing so little would not help.
-const OWN_SHARE: u64 = 20;
-
-/// How short the disk is of space. Dropping segments must free one part in this many of their
-/// size, or moving their pinned messages would cost too much.
+/// What should remain of the log.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Pressure {
-    Usual = 4,
-    /// Behind a pinned flood, the disk would be full before a quarter of the log is free.
-    High = 16,
-    /// The broker can do nothing better.
-    Full = 1024,
-}
-
-/// The configured retention limits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Policy {
-    /// Maximum message age in milliseconds.
-    pub age_ms: i64,
-    /// Maximum disk usage in percent; 100 disables the limit.
-    pub disk_max_percent: u64,
-    /// Maximum log size in bytes; 0 disables the limit.
-    pub log_bytes_max: u64,
+pub(super) struct Goal {
+    /// The time of the oldest message, in uptime.
+    pub(super) oldest_ms: i64,
+    pub(super) log_bytes: u64,
 }
 
 /// The reason for dropping a segment.
@@ -97,8 +80,7 @@ impl PinReason {
 /// The pinned messages that a truncation would have to move.
 #[derive(Debug, Clone)]
 pub(super) struct Obstacles {
-    /// By the base of their segment.
-    pub(super) bytes: BTreeMap<u64, PinnedBytes>,
+    pub(super) bytes: PinnedBySegment,
     /// Nothing is known of the segments from this position on, so they stay.
     pub(super) until: u64,
     /// The most bytes to move in one truncation.
@@ -109,23 +91,34 @@ pub(super) struct Obstacles {
 }
 
 impl Obstacles {
+    pub(super) const NONE: Self = Self {
+        bytes: PinnedBySegment::new(),
+        until: u64::MAX,
+        move_max: 0,
+        space: None,
+        pressure: Pressure::Usual,
+    };
+
     fn within(&self, segment: &SegmentInfo, reasons: &[PinReason]) -> u64 {
         let sum = |bytes| reasons.iter().map(|reason| reason.share(bytes)).sum();
         self.bytes.get(&segment.base).map_or(0, sum)
     }
 
-    pub(super) fn of(&self, segment: &SegmentInfo) -> u64 {
+    fn of(&self, segment: &SegmentInfo) -> u64 {
         self.within(segment, &PinReason::ALL)
     }
 
     fn costs<'a>(&self, segments: impl Iterator<Item = &'a SegmentInfo>) -> Vec<SegmentCost> {
-        segments.map(|it| SegmentCost { size: size(it), pinned: self.of(it) }).collect()
+        segments
+            .map(|segment| SegmentCost { size: size(segment), pinned: self.of(segment) })
+            .collect()
     }
 
     /// Returns the number of leading segments that is most worth dropping.
     fn reach<'a>(&self, segments: impl Iterator<Item = &'a SegmentInfo>) -> usize {
         let factor = self.pressure as i128;
-        let (mut gain, mut best) = (0, (0, 0));
+        let mut gain = 0;
+        let mut best = (0, 0);
         for (count, segment) in (1..).zip(segments) {
             let [size, pinned] = [size(segment), self.of(segment)].map(i128::from);
             gain += (size - pinned) * factor - size;
@@ -150,8 +143,8 @@ pub struct Plan {
     pub excess_now: u64,
     /// Bytes still over the limit once all but the pinned segments are dropped.
     pub excess: u64,
-    /// Whether the disk would exceed its limit even without the log.
-    pub filled_by_others: bool,
+    /// The pinned bytes of all segments that were examined.
+    pub pinned_bytes: u64,
 }
 
 impl Plan {
@@ -162,7 +155,8 @@ impl Plan {
     }
 
     /// Returns the end of the leading segments that are dropped for their age, or 0.
-    pub(super) fn end_of_expired(&self) -> u64 {
+    #[must_use]
+    pub fn end_of_expired(&self) -> u64 {
         let expired = self.drop.iter().take_while(|(_, cause)| *cause == TruncationCause::Age);
         expired.last().map_or(0, |(segment, _)| segment.end)
     }
@@ -174,43 +168,16 @@ impl Plan {
     }
 }
 
-/// Plans a truncation as if no message were pinned.
+/// Plans a truncation beside pinned messages, which free no space and must be moved.
 ///
-/// `segments` are in log order; the last is being written and always stays. `disk` is `None` if the
-/// usage is irrelevant or unknown.
-#[must_use]
-pub fn plan(
-    now_ms: i64,
-    policy: Policy,
-    segments: &[SegmentInfo],
-    disk: Option<DiskUsage>,
-) -> Plan {
-    let none = Obstacles {
-        bytes: BTreeMap::new(),
-        until: u64::MAX,
-        move_max: 0,
-        space: None,
-        pressure: Pressure::Usual,
-    };
-    plan_around(now_ms, policy, segments, disk, &none)
-}
-
-/// Like [`plan`], with pinned messages, which free no space and must be moved.
-pub(super) fn plan_around(
-    now_ms: i64,
-    policy: Policy,
-    segments: &[SegmentInfo],
-    disk: Option<DiskUsage>,
-    obstacles: &Obstacles,
-) -> Plan {
-    let log_bytes: u64 = segments.iter().map(size).sum();
-    let (budget, filled_by_others) = budget(policy, log_bytes, disk);
-    let mut plan =
-        Plan { excess: log_bytes.saturating_sub(budget), filled_by_others, ..Plan::default() };
-    plan.excess_now = plan.excess;
+/// `segments` are in log order; the last is being written and always stays.
+pub(super) fn plan_around(goal: Goal, segments: &[SegmentInfo], obstacles: &Obstacles) -> Plan {
+    let excess_now = log_bytes(segments).saturating_sub(goal.log_bytes);
+    let pinned_bytes = segments.iter().map(|segment| obstacles.of(segment)).sum();
+    let mut plan = Plan { excess: excess_now, excess_now, pinned_bytes, ..Plan::default() };
     let Some((_, closed)) = segments.split_last() else { return plan };
     let known = closed.iter().take_while(|segment| segment.end <= obstacles.until);
-    let oldest_ms = now_ms.saturating_sub(policy.age_ms);
+    let oldest_ms = goal.oldest_ms;
     let freed = |segment: &SegmentInfo| size(segment).saturating_sub(obstacles.of(segment));
     let costs = obstacles.costs(known.clone());
     let break_even = obstacles.space.map_or(Some(0), |space| space.break_even(&costs));
@@ -235,8 +202,11 @@ pub(super) fn plan_around(
         pinned.iter().map(|(segment, _)| obstacles.within(segment, &[*by])).sum()
     };
     plan.pinned = pinned.len();
-    plan.pinned_by = PinReason::ALL.into_iter().max_by_key(share).filter(|_| plan.pinned > 0);
-    plan.excess = plan.excess.saturating_sub(plan.drop.iter().map(|(it, _)| freed(it)).sum());
+    if plan.pinned > 0 {
+        plan.pinned_by = PinReason::ALL.into_iter().max_by_key(share);
+    }
+    plan.excess =
+        plan.excess.saturating_sub(plan.drop.iter().map(|(segment, _)| freed(segment)).sum());
     let mut moved = 0;
     plan.drop.retain(|(segment, _)| {
         moved += obstacles.of(segment);
@@ -249,18 +219,10 @@ pub(super) fn plan_around(
     plan
 }
 
-/// Returns the size that the log may have, and whether other files alone exceed the disk's limit.
-pub(super) fn budget(policy: Policy, log_bytes: u64, disk: Option<DiskUsage>) -> (u64, bool) {
-    let most = if policy.log_bytes_max == 0 { u64::MAX } else { policy.log_bytes_max };
-    let Some(disk) = disk else { return (most, false) };
-    let allowed = allowed_bytes(policy, disk);
-    let others = disk.used.saturating_sub(log_bytes);
-    (most.min(allowed.saturating_sub(others).max(disk.total / OWN_SHARE)), others > allowed)
-}
-
-/// Returns the most bytes that all files on the disk may use.
-pub(super) fn allowed_bytes(policy: Policy, disk: DiskUsage) -> u64 {
-    (u128::from(disk.total) * u128::from(policy.disk_max_percent) / 100) as u64
+/// Returns the size of these segments.
+#[must_use]
+pub fn log_bytes(segments: &[SegmentInfo]) -> u64 {
+    segments.iter().map(size).sum()
 }
 
 fn size(segment: &SegmentInfo) -> u64 {
@@ -270,7 +232,9 @@ fn size(segment: &SegmentInfo) -> u64 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use waybill_store::{DiskUsage, ReservedSpace};
 
+    use super::super::disk::{DiskFacts, Level, LogLimit, Policy};
     use super::*;
 
     const HOUR: i64 = 3_600_000;
@@ -287,6 +251,27 @@ mod tests {
             messages: 1,
         });
         all.collect()
+    }
+
+    fn limit(policy: Policy, segments: &[SegmentInfo], usage: Option<DiskUsage>) -> LogLimit {
+        let reserved = ReservedSpace { segment: 100, spare: 0, writable: 0, missing: 0 };
+        let disk = DiskFacts { usage, reserved, is_full: false };
+        disk.log_limit(policy, log_bytes(segments), Level::Limit)
+    }
+
+    fn plan_beside(
+        now_ms: i64,
+        policy: Policy,
+        segments: &[SegmentInfo],
+        usage: Option<DiskUsage>,
+        obstacles: &Obstacles,
+    ) -> Plan {
+        let log_bytes = limit(policy, segments, usage).bytes;
+        plan_around(Goal { oldest_ms: now_ms - policy.age_ms, log_bytes }, segments, obstacles)
+    }
+
+    fn plan(now_ms: i64, policy: Policy, log: &[SegmentInfo], usage: Option<DiskUsage>) -> Plan {
+        plan_beside(now_ms, policy, log, usage, &Obstacles::NONE)
     }
 
     fn causes(plan: &Plan) -> Vec<TruncationCause> {
@@ -337,15 +322,16 @@ mod tests {
 
     #[test]
     fn disk_use_by_others_drops_no_messages() {
-        let disk = |used| Some(DiskUsage { used, total: 10_000 });
+        let outcome = |hours: &[i64], used| {
+            let log = segments(hours);
+            let usage = Some(DiskUsage { used, total: 10_000 });
+            (plan(0, POLICY, &log, usage).drop.len(), limit(POLICY, &log, usage).filled_by_others)
+        };
         // Other files exceed the limit of 7500, but the log may always use 500.
-        let found = plan(0, POLICY, &segments(&[5, 4, 3, 2, 1]), disk(8_100));
-        assert_eq!((found.drop.len(), found.filled_by_others), (0, true));
-        let found = plan(0, POLICY, &segments(&[7, 6, 5, 4, 3, 2, 1]), disk(8_300));
-        assert_eq!((found.drop.len(), found.filled_by_others), (2, true));
+        assert_eq!(outcome(&[5, 4, 3, 2, 1], 8_100), (0, true));
+        assert_eq!(outcome(&[7, 6, 5, 4, 3, 2, 1], 8_300), (2, true));
         // Other files come close to the limit, yet the log does not shrink to nothing.
-        let found = plan(0, POLICY, &segments(&[5, 4, 3, 2, 1]), disk(7_990));
-        assert_eq!((found.drop.len(), found.filled_by_others), (0, false));
+        assert_eq!(outcome(&[5, 4, 3, 2, 1], 7_990), (0, false));
     }
 
     #[test]
@@ -374,16 +360,17 @@ mod tests {
             (&[100, 100, 100, 1], 400, (0, 4, 0)),
             (&[100, 100, 100, 0], 250, (2, 0, 2)),
         ] {
-            let found = plan_around(0, POLICY, &old, None, &pinned(bytes, move_max));
+            let found = plan_beside(0, POLICY, &old, None, &pinned(bytes, move_max));
             assert_eq!((found.drop.len(), found.pinned, found.remaining), expected, "{bytes:?}");
-            assert_eq!(found.pinned_by, (found.pinned > 0).then_some(PinReason::Timer));
+            let reason = if found.pinned > 0 { Some(PinReason::Timer) } else { None };
+            assert_eq!(found.pinned_by, reason);
         }
     }
 
     #[test]
     fn under_pressure_pinned_bytes_free_no_space() {
         let young = segments(&[9, 8, 7, 6, 5, 4, 3]);
-        let with = |bytes| plan_around(0, POLICY, &young, disk(760), &pinned(bytes, 1000));
+        let with = |bytes| plan_beside(0, POLICY, &young, disk(760), &pinned(bytes, 1000));
         let found = with(&[100, 100, 100, 80, 0, 0]);
         assert_eq!((found.drop.len(), found.pinned, found.excess), (4, 0, 0));
         let found = with(&[100, 100, 100, 100, 100, 0]);
@@ -400,10 +387,12 @@ mod tests {
         ) {
             let mut all = segments(&hours.iter().map(|hours| hours.unwrap_or(0)).collect::<Vec<_>>());
             for (segment, hours) in all.iter_mut().zip(&hours) {
-                segment.newest_ms = segment.newest_ms.filter(|_| hours.is_some());
+                if hours.is_none() {
+                    segment.newest_ms = None;
+                }
             }
             let policy = Policy { log_bytes_max, ..POLICY };
-            let found = plan_around(0, policy, &all, disk(used), &pinned(&bytes, 250));
+            let found = plan_beside(0, policy, &all, disk(used), &pinned(&bytes, 250));
             prop_assert!(found.drop.len() < all.len().max(1));
             prop_assert!(found.drop.iter().map(|(segment, _)| segment).eq(all.iter().take(found.drop.len())));
             prop_assert!(bytes.iter().take(found.drop.len()).sum::<u64>() <= 250);

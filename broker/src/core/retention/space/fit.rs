@@ -1,16 +1,11 @@
-//! Whether truncations fit on a disk that is nearly full, and whether they gain anything. Pure.
+//! Whether truncations fit on a disk that is nearly full, and whether they gain anything.
 //!
 //! A truncation writes before it frees: copies, and all rows. A long run of pinned segments takes
 //! several, each of which must fit into what the earlier ones have left.
 
-/// One truncation moves at most this many segments' worth, since sends compete for the space.
-const MOVE_SEGMENTS: u64 = 2;
-/// Copies leave this part of a segment to acks.
-const ACK_DIVISOR: u64 = 8;
-/// Deleting the rows of a segment's messages takes at most this part of a segment.
-const DELETION_DIVISOR: u64 = 6;
-/// Truncations must gain this part of what they move, or else half a segment.
-const GAIN_DIVISOR: u64 = 4;
+use waybill_store::TruncationNeed;
+
+use super::margins::{SCARCE_GAIN_DIVISOR, SCARCE_MOVE_SEGMENTS};
 
 /// The space for truncations, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -32,29 +27,29 @@ pub(super) struct SegmentCost {
 impl TruncationSpace {
     /// Returns the fewest bytes whose removal is worth writing the rows again.
     pub(super) fn least_drop(self) -> u64 {
-        self.restated + self.restated / GAIN_DIVISOR
+        self.restated + self.restated / SCARCE_GAIN_DIVISOR
     }
 
     /// Returns the number of leading segments that one truncation can drop.
     pub(super) fn step(self, segments: &[SegmentCost]) -> usize {
-        let (mut moved, mut count) = (0, 0);
-        for segment in segments {
-            moved += segment.pinned;
-            let for_acks = if moved > 0 { self.segment / ACK_DIVISOR } else { 0 };
-            // The store's own margin covers the deletions for one segment.
-            let deletions = count as u64 * (self.segment / DELETION_DIVISOR);
-            let needed = moved + self.restated + for_acks + deletions;
-            if needed > self.writable || moved > MOVE_SEGMENTS * self.segment {
-                break;
+        let mut need = TruncationNeed { copies: 0, rows: self.restated, segments: 0 };
+        for (count, segment) in segments.iter().enumerate() {
+            need.copies += segment.pinned;
+            need.segments += 1;
+            if need.bytes(self.segment) > self.writable
+                || need.copies > SCARCE_MOVE_SEGMENTS * self.segment
+            {
+                return count;
             }
-            count += 1;
         }
-        count
+        segments.len()
     }
 
     /// Returns the fewest leading segments whose removal gains space, or `None` if none does.
     pub(super) fn break_even(self, segments: &[SegmentCost]) -> Option<usize> {
-        let (mut space, mut count, mut moved) = (self, 0, 0);
+        let mut space = self;
+        let mut count = 0;
+        let mut moved = 0;
         loop {
             let rest = segments.get(count..)?;
             let step = space.step(rest);
@@ -64,8 +59,11 @@ impl TruncationSpace {
             space.writable -= self.restated;
             for segment in rest.iter().take(step) {
                 space.writable = (space.writable + segment.size).saturating_sub(segment.pinned);
-                (count, moved) = (count + 1, moved + segment.pinned);
-                if space.writable > self.writable + (moved / GAIN_DIVISOR).min(self.segment / 2) {
+                count += 1;
+                moved += segment.pinned;
+                if space.writable
+                    > self.writable + (moved / SCARCE_GAIN_DIVISOR).min(self.segment / 2)
+                {
                     return Some(count);
                 }
             }
