@@ -11,6 +11,7 @@ use waybill_store::Lookup;
 use super::Inspector;
 use crate::core::settle::results::key_of_id;
 use crate::error::BrokerError;
+use crate::rows::ids::{self, IDS_TOPIC};
 use crate::rows::topic::TopicInfo;
 
 /// The newest messages with one id that are examined. All topics share the index of ids.
@@ -29,7 +30,8 @@ const OF_RESULT: JobProperties = JobProperties { id: results::JOB_ID, tag: resul
 impl Inspector {
     /// Returns for each id the receipt of a message of the topic that has it, in any state.
     ///
-    /// In a job queue, a dead letter or a result counts too, since both outlast their message.
+    /// In a job queue, a dead letter or a result counts too, since both outlast their message. So
+    /// does an id that retention has kept of a result.
     pub(crate) async fn sent_ids(
         &self,
         topic: &TopicInfo,
@@ -53,10 +55,40 @@ impl Inspector {
                 let lookup = Lookup::Key { topic: ends, key: &key };
                 found = self.sent_id(lookup, &[ends], OF_RESULT, id).await?;
             }
+            // Retention stores the id before it drops the result, so this has to come last.
+            if let Some(ends) = ends
+                && found.is_none()
+            {
+                found = self.remembered_id(ends, id).await?;
+            }
             receipts.push(found);
             tokio::task::coop::consume_budget().await;
         }
         Ok(receipts)
+    }
+
+    async fn remembered_id(
+        &self,
+        result_topic: u32,
+        id: &str,
+    ) -> Result<Option<TaggedReceipt>, BrokerError> {
+        let Some(topic) = self.state.catalog.topic(IDS_TOPIC) else { return Ok(None) };
+        let key = ids::key(result_topic, id);
+        let lookup = Lookup::Key { topic: topic.id, key: &key };
+        for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
+            let Some(mut payload) = self.state.search_body(position, &mut 0).await? else {
+                continue;
+            };
+            if let Ok(message) = StoredMessage::decode(&mut payload)
+                && let Some(job) = ids::find(&message, &key)
+                && let Some(location) = self.state.store.locate(position)?
+            {
+                let receipt = self.append.receipt(&message, position, location)?;
+                let receipt = Receipt { message_id: id.to_owned(), ..receipt };
+                return Ok(Some(TaggedReceipt { receipt, tag: job.tag }));
+            }
+        }
+        Ok(None)
     }
 
     async fn sent_id(

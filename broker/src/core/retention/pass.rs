@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::awaited::AwaitedMessages;
+use super::ids::PinnedIds;
 use super::pins::PinScope;
 use super::space::{
     Arrivals, PinReason, PinnedLog, Plan, Policy, SpacePlan, TruncationCause, divide,
@@ -34,6 +35,7 @@ const LIVING_BYTES: u64 = 4 * 1024 * 1024;
 struct Choice {
     plan: Plan,
     pins: Pins,
+    ids: PinnedIds,
     keep: PinScope,
     /// The end of the segments whose messages end for their age, even if those segments stay.
     expired: u64,
@@ -181,19 +183,21 @@ impl Retention<'_> {
     ) -> Result<Choice, StoreError> {
         let retainer = &*self.retainer;
         let awaited = if space.spares_results {
-            retainer.awaited(space.limit.bytes, uptime).await?
+            retainer.awaited(space, uptime).await?
         } else {
             AwaitedMessages::default()
         };
+        let ids = retainer.pinned_ids(space.share_of_ids(), uptime).await?;
         let mut keep = PinScope::Waiting;
-        let mut pins = awaited.added_to(retainer.pins(keep, space.arrivals).await);
+        let mut pins = ids.added_to(awaited.added_to(retainer.pins(keep, space.arrivals).await));
         let mut plan = Plan::default();
         let end = space.segments_end();
         // Most passes need to know only the segments that are due. As a last resort, messages that
         // only wait for their redelivery give way, like any other unconsumed message.
         for (until, kept) in [(expire, keep), (end, keep), (end, PinScope::Leased)] {
             if kept != keep {
-                let fewer = awaited.added_to(retainer.pins(kept, space.arrivals).await);
+                let fewer =
+                    ids.added_to(awaited.added_to(retainer.pins(kept, space.arrivals).await));
                 if fewer == pins {
                     break;
                 }
@@ -206,7 +210,7 @@ impl Retention<'_> {
                 break;
             }
         }
-        Ok(Choice { plan, pins, keep, expired: space.due.end_of_expired() })
+        Ok(Choice { plan, pins, ids, keep, expired: space.due.end_of_expired() })
     }
 
     /// Plans a truncation now if a later one would have no space to write the rows again.
@@ -220,11 +224,18 @@ impl Retention<'_> {
             return Ok(None);
         }
         let Some(until) = space.early_reach(retainer.first_to_keep()?) else { return Ok(None) };
-        let awaited = retainer.awaited(space.limit.bytes, uptime).await?;
+        let awaited = retainer.awaited(space, uptime).await?;
         let keep = PinScope::All;
-        let pins = awaited.added_to(retainer.pins(keep, Arrivals::All).await);
+        let ids = retainer.pinned_ids(space.share_of_ids(), uptime).await?;
+        let pins = ids.added_to(awaited.added_to(retainer.pins(keep, Arrivals::All).await));
         let pinned = retainer.state.store.pinned_bytes(until, 0, &pins).await?;
-        Ok(space.choose_early(until, pinned).map(|plan| Choice { plan, pins, keep, expired: 0 }))
+        Ok(space.choose_early(until, pinned).map(|plan| Choice {
+            plan,
+            pins,
+            ids,
+            keep,
+            expired: 0,
+        }))
     }
 
     /// Truncates the log, and records and reports that.
@@ -235,6 +246,13 @@ impl Retention<'_> {
         report: RetentionReport,
     ) -> Result<RetentionReport, BrokerError> {
         let done = self.truncate(&choice, space).await?;
+        for topic in &choice.ids.crowded {
+            warn!(
+                topic,
+                "a queue has more ids than its share of the log holds, and forgets its oldest \
+                 before fileReservedTime; raise logBytesMax, or grow the volume"
+            );
+        }
         let mut plan = choice.plan;
         self.state.lock().restated_bytes = done.restated_bytes;
         plan.drop.retain(|(segment, _)| segment.end <= done.start);
@@ -258,13 +276,15 @@ impl Retention<'_> {
         let store = retainer.state.store();
         let start = choice.plan.start().unwrap_or(0);
         let cut = store.plan_truncation(start, choice.expired, &choice.pins).await?;
+        let room = space.room_beside(&choice.plan);
+        retainer.remember_ids(cut.mins(), room, self.state, &self.uptime(retainer)).await?;
         let mut mins = cut.mins().clone();
         // A message that has moved earlier may have lost its pin since.
         for queue in choice.pins.keys() {
             mins.entry(*queue).or_insert_with(|| store.bounds(*queue).0);
         }
         retainer.raise_floor(&mins, choice.keep).await?;
-        let pins = retainer.pins(PinScope::All, Arrivals::All).await;
+        let pins = choice.ids.added_to(retainer.pins(PinScope::All, Arrivals::All).await);
         Ok(unless_disk_fills(store, space.rows_at_risk, store.truncate(cut, &pins)).await?)
     }
 

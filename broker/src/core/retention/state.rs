@@ -51,6 +51,8 @@ pub(crate) struct RetentionState {
     pub(super) urgent_at: u64,
     /// Whether the space to write the rows again is running out.
     pub(super) is_tight: bool,
+    /// By result topic, the offset below which a truncation that may have failed has stored the ids.
+    pub(super) remembered_below: HashMap<u32, u64>,
 }
 
 impl RetentionState {
@@ -85,6 +87,7 @@ impl RetentionState {
             rows_at: (0, 0),
             urgent_at: u64::MAX,
             is_tight: false,
+            remembered_below: HashMap::new(),
         };
         state.uptime.observe(retainer.state.date(), 0);
         Ok(state)

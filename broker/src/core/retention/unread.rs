@@ -16,6 +16,7 @@ use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::is_bound;
 use crate::error::BrokerError;
+use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
@@ -74,7 +75,7 @@ impl Retainer {
         let group_topics = self.state.topic_queues(topic.id).group_topics();
         if group_topics.is_empty() {
             // Callers read results by their job, which needs no group.
-            if name.contains(results::PREFIX) || name == JOIN_TOPIC {
+            if name.contains(results::PREFIX) || name == JOIN_TOPIC || name == IDS_TOPIC {
                 return Ok(Vec::new());
             }
             // Redriven and dismissed dead letters are no loss.

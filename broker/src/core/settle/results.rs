@@ -8,7 +8,7 @@ use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
 use waybill_protocol::internal::joins::PARENT;
 use waybill_protocol::job::{JobState, results};
-use waybill_protocol::message::properties;
+use waybill_protocol::message::{peek_sys_flag, properties, sys_flag};
 use waybill_protocol::names::validate_topic;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
@@ -134,18 +134,23 @@ impl Settler {
             end.note.error.as_deref().unwrap_or_default(),
         );
         add_if_it_fits(&mut raw, OUTCOMES_PROPERTY, &end.note.outcomes_json());
+        let mut once = peek_sys_flag(&end.payload) & sys_flag::SENT_ONCE;
         for (name, value) in properties::iter(&job.properties) {
             if let Some(name) = name_in_result(name) {
                 add_if_it_fits(&mut raw, name, value);
                 if name == PARENT {
                     children.push((job.topic.to_owned(), job_id.clone()));
+                    // A join sends a child again if its result is lost, so the id must go with it.
+                    once = 0;
                 }
             }
         }
         let attempts: SmallVec<[_; 2]> = end.note.history.iter().map(|it| &it.facts).collect();
         let history = serde_json::to_string(attempts.as_slice()).unwrap_or_default();
         add_if_it_fits(&mut raw, results::HISTORY, &history);
-        encode(&own_message(topic, self.state.store_host(), now, end.body, raw)).ok()
+        let mut message = own_message(topic, self.state.store_host(), now, end.body, raw);
+        message.sys_flag = once;
+        encode(&message).ok()
     }
 }
 

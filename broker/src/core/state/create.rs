@@ -15,6 +15,8 @@ use super::State;
 use super::catalog::MESSAGE_TYPE;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
+use crate::rows::ids::IDS_TOPIC;
+use crate::rows::join::JOIN_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Commit};
 
@@ -102,12 +104,22 @@ impl State {
         (!batch.is_empty()).then(|| self.store.submit(batch))
     }
 
+    /// Returns the id of a topic that only the broker can read and write, and creates it if needed.
+    pub(in crate::core) async fn hidden_topic(&self, name: &str) -> Result<u32, BrokerError> {
+        if let Some(topic) = self.catalog.topic(name) {
+            return Ok(topic.id);
+        }
+        let mut config = topic_config(name, 1, BTreeMap::new());
+        config.perm = 0;
+        Ok(self.create_topic(config).await?.id)
+    }
+
     /// Durably creates a topic, unless it exists.
     pub(in crate::core) async fn create_topic(
         &self,
         fresh: TopicConfig,
     ) -> Result<Arc<TopicInfo>, BrokerError> {
-        if fresh.topic_name != crate::rows::join::JOIN_TOPIC {
+        if ![JOIN_TOPIC, IDS_TOPIC].contains(&fresh.topic_name.as_str()) {
             check_topic_name(&fresh.topic_name)?;
         }
         self.store.admit(Admit::State)?;

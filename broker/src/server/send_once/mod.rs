@@ -16,7 +16,7 @@ use waybill_protocol::deduplication::{
 };
 use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, is_queue_topic};
 use waybill_protocol::internal::repeats::{TaggedReceipt, TaggedReceipts};
-use waybill_protocol::message::{java_hash, offset_msg_id, properties};
+use waybill_protocol::message::{java_hash, offset_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
@@ -144,6 +144,7 @@ pub(super) async fn send_by_id(
 ) -> HandlerResult {
     let core = broker.core();
     core.append.check_messages(&messages)?;
+    messages.sys_flag |= sys_flag::SENT_ONCE;
     if command.ext.get(HAS_OTHER_BROKERS).is_some() && !peers::has_any(broker) {
         return Err(cannot_check("they do not know each other; list them in clusterBrokers"));
     }

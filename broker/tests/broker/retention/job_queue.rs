@@ -3,6 +3,7 @@
 use waybill_protocol::deduplication::REPEATS;
 use waybill_protocol::internal::job_queue::{Definition, FIELDS, QueueRequest, Settings};
 use waybill_protocol::internal::joins::PARENT;
+use waybill_protocol::internal::repeats::TaggedReceipts;
 use waybill_protocol::internal::schedules::{self, Declared, Expected, ScheduleRequest};
 use waybill_protocol::job::{JobName, JobOutcome, JobState, JobStatus, Report, status_request};
 
@@ -235,4 +236,73 @@ async fn a_schedule_outlives_the_segment_that_stored_it() {
     rig.broker.fire_schedules().await;
     let ids = rig.drain_ids("t", "t").await;
     assert!(matches!(&ids[..], [id] if id.starts_with("cron/s/")), "{ids:?}");
+}
+
+fn rig_of(segments: u64) -> Rig {
+    Rig::with(move |config| {
+        small(config);
+        config.log_bytes_max = segments * SEGMENT;
+    })
+}
+
+async fn succeed_with(rig: &Rig, bytes: usize) {
+    let got = rig.pop("t", "t", 1, HOUR).await.pop().expect("a job");
+    let mut request = reports([(&got, super::rows::result(bytes))]);
+    request.ext.set("consumerGroup", "t");
+    assert_eq!(codes(&rig.ok(request).await), [response::SUCCESS]);
+}
+
+/// Pushes everything that is not pinned out of a log of four segments.
+async fn displace(rig: &Rig) {
+    fill(rig, "noisy", 0, 50).await;
+    while dropped(rig).await > 0 {}
+}
+
+#[tokio::test]
+async fn a_chosen_id_outlasts_its_result_until_the_retention_time_ends() {
+    let mut rig = rig_of(4);
+    create(&rig, &Settings::default()).await;
+    rig.topic("noisy", 1).await;
+    let once = |id, own: &[(&str, &str)]| Command { code: own::SEND_ONCE, ..send(id, own) };
+    rig.ok(once("order", &[(properties::TAGS, "charge")])).await;
+    rig.ok(once("child", &[(PARENT, "t/root")])).await;
+    rig.send("t", "generated").await;
+    for _ in 0..600 {
+        rig.send("t", "other").await;
+    }
+    // These results are more than the queue may pin.
+    for _ in 0..603 {
+        succeed_with(&rig, 1_000).await;
+    }
+    for _ in 0..3 {
+        displace(&rig).await;
+        rig = rebuilt(rig).await;
+        assert!(status(&rig, "order").await.is_none());
+        let repeat = rig.ok(once("order", &[])).await;
+        let receipts = repeat.json::<TaggedReceipts>().unwrap().receipts;
+        assert_eq!(receipts[0].receipt.message_id, "order");
+        assert_eq!(receipts[0].tag.as_deref(), Some("charge"));
+        rig.clock.advance(23 * HOUR);
+    }
+    assert!(!is_repeat(&rig, "child").await, "a join must be able to run a lost child again");
+    assert!(!is_repeat(&rig, "generated").await);
+    rig.clock.advance(4 * HOUR);
+    displace(&rig).await;
+    assert!(!is_repeat(&rig, "order").await);
+}
+
+#[tokio::test]
+async fn a_small_queue_keeps_its_results_through_the_flood_of_another() {
+    let rig = rig_of(4);
+    create(&rig, &Settings::default()).await;
+    rig.topic("noisy", 1).await;
+    // A tenth of the log, which is more than the share of the newest results.
+    for number in 0..20 {
+        rig.send("t", &format!("job-{number}")).await;
+        succeed_with(&rig, 20_000).await;
+    }
+    for _ in 0..2 {
+        displace(&rig).await;
+        assert!(status(&rig, "job-0").await.expect("its result").ended_at.is_some());
+    }
 }

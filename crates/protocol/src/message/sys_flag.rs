@@ -31,3 +31,6 @@ pub const COMPRESSION_ZLIB: i32 = 0x300;
 /// Only the consumer group named in [`ORIGIN_GROUP`](super::properties::ORIGIN_GROUP) receives the
 /// message. A Waybill extension.
 pub const FOR_ONE_GROUP: i32 = 0x0100_0000;
+/// The sender chose the id and asked for no repeat. A job's result has this flag too. A Waybill
+/// extension.
+pub const SENT_ONCE: i32 = 0x0200_0000;

@@ -1,7 +1,5 @@
 //! Stores the calls and the ends of a join as messages that its rows pin, and reads them.
 
-use std::collections::BTreeMap;
-
 use waybill_protocol::internal::joins::JoinPart;
 use waybill_protocol::job::JobRecord;
 use waybill_protocol::message::StoredMessage;
@@ -10,7 +8,6 @@ use waybill_store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 use crate::core::append::send::{encode, own_message};
 use crate::core::manage::Manager;
-use crate::core::state::create::topic_config;
 use crate::core::state::joins::{Join, JoinKey, JoinTable, kind_of};
 use crate::error::BrokerError;
 use crate::rows::join::{self, JOIN_TOPIC, PartRow};
@@ -31,12 +28,7 @@ fn size_of(end: &JobRecord) -> usize {
 impl Manager {
     /// Returns the id of the topic for parts. No client can read or write it.
     pub(crate) async fn join_topic(&self) -> Result<u32, BrokerError> {
-        if let Some(topic) = self.state.catalog.topic(JOIN_TOPIC) {
-            return Ok(topic.id);
-        }
-        let mut config = topic_config(JOIN_TOPIC, 1, BTreeMap::new());
-        config.perm = 0;
-        Ok(self.state.create_topic(config).await?.id)
+        self.state.hidden_topic(JOIN_TOPIC).await
     }
 
     /// Adds what is new in a part to its join. Returns the last write, if there was any.

@@ -145,6 +145,8 @@ pub struct Plan {
     pub excess: u64,
     /// The pinned bytes of all segments that were examined.
     pub pinned_bytes: u64,
+    /// Those of the segments to drop.
+    pub copies: u64,
 }
 
 impl Plan {
@@ -215,6 +217,7 @@ pub(super) fn plan_around(goal: Goal, segments: &[SegmentInfo], obstacles: &Obst
     if let Some(space) = obstacles.space {
         plan.drop.truncate(space.step(&costs));
     }
+    plan.copies = plan.drop.iter().map(|(segment, _)| obstacles.of(segment)).sum();
     plan.remaining = reach - plan.drop.len();
     plan
 }

@@ -55,6 +55,10 @@ pub(super) const RESERVE_LOG_DIVISOR: u64 = 4;
 /// They take at most this part of what the ratio keeps free, and leave the rest to truncations.
 pub(super) const RESERVE_DISK_DIVISOR: u64 = 3;
 
+/// The ids of results that were dropped early may pin this part of the log. Without a bound, a
+/// steady sender of ids would fill a small log, and then be refused for days.
+pub(super) const IDS_DIVISOR: u64 = 8;
+
 /// Unread messages cause a warning when this part of the space remains.
 pub(super) const WARNING_DIVISOR: u64 = 20;
 

@@ -21,7 +21,7 @@ mod sends;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use waybill_store::{PinnedBytes, SegmentInfo};
+use waybill_store::{PinnedBytes, SegmentInfo, TruncationNeed};
 
 use choice::{Goal, Obstacles, plan_around};
 pub use choice::{PinReason, Plan, TruncationCause, log_bytes};
@@ -29,8 +29,8 @@ use disk::allowed_bytes;
 pub use disk::{DiskFacts, Level, LogLimit, Policy};
 use fit::TruncationSpace;
 use margins::{
-    EARLY_DROP_FACTOR, EARLY_LOG_SEGMENTS, FULL_BUCKET_MOVE_DIVISOR, GAIN_FACTOR, MOVE_SEGMENTS,
-    PASS_DIVISOR, Pressure, ROWS_FACTOR,
+    EARLY_DROP_FACTOR, EARLY_LOG_SEGMENTS, FULL_BUCKET_MOVE_DIVISOR, GAIN_FACTOR, IDS_DIVISOR,
+    MOVE_SEGMENTS, PASS_DIVISOR, Pressure, ROWS_FACTOR,
 };
 pub use sends::{PinnedLog, SendLimits, send_limits};
 
@@ -195,6 +195,21 @@ impl SpacePlan {
         self.facts.disk.is_volume_full()
             || plan.remaining > 0
             || plan.bytes() >= GAIN_FACTOR * self.facts.last_restated_bytes
+    }
+
+    /// Returns the bytes that the ids of dropped results may pin.
+    #[must_use]
+    pub fn share_of_ids(&self) -> u64 {
+        self.limit.bytes / IDS_DIVISOR
+    }
+
+    /// Returns what may be written before this truncation, so that it still fits.
+    #[must_use]
+    pub fn room_beside(&self, plan: &Plan) -> u64 {
+        let Some(space) = self.scarce else { return u64::MAX };
+        let segments = plan.drop.len() as u64;
+        let need = TruncationNeed { copies: plan.copies, rows: space.restated, segments };
+        space.writable.saturating_sub(need.bytes(space.segment))
     }
 
     /// Returns how far an early truncation may reach, or `None` if none is needed or could gain.
