@@ -16,6 +16,7 @@
 //! - `adoption`: leases that another sidecar may renew
 //! - `outage`: clients that return after they were cut off
 //! - `exhausted`, `expiry`: messages with no attempts or no time left
+//! - `sparse_lanes`: rows for the few waiting messages among finished ones
 //! - `transfer`: messages that move to another broker
 //! - `lite`: leases whose messages the positions of a lite group choose
 //! - `queue`: the open rows, lanes and message groups of one queue
@@ -54,6 +55,7 @@ mod reader;
 mod resting;
 mod shares;
 mod sources;
+mod sparse_lanes;
 pub(in crate::core) mod stalls;
 mod survey;
 mod transfer;

@@ -8,6 +8,7 @@
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `pins`, `failed`, `awaited`: the queued messages, dead letters and results to keep
 //! - `ids`: the chosen ids of jobs whose results are dropped early
+//! - `lanes`: waiting jobs that would pin the finished ones after them
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
@@ -38,6 +39,7 @@ mod awaited;
 mod failed;
 mod forecast;
 mod ids;
+mod lanes;
 mod leases;
 mod lite_expiry;
 mod lite_unread;

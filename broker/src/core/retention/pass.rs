@@ -144,6 +144,7 @@ impl Retention<'_> {
             self.warn_of_excess(&space.due, &space, None);
             return Ok(self.remember(RetentionReport::default(), 0));
         };
+        retainer.unpin_lanes(expire).await?;
         let mut choice = self.choose(&space, expire, &uptime).await?;
         let plan = &choice.plan;
         let mut report = RetentionReport::default();

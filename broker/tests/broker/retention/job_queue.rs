@@ -12,6 +12,7 @@ use super::*;
 use crate::jobs::{codes, command, reports, send};
 
 const DAY: i64 = 24 * HOUR;
+const TENANT: &str = "tenant";
 
 /// Creates the job queue `t`.
 async fn create(rig: &Rig, settings: &Settings) {
@@ -305,4 +306,36 @@ async fn a_small_queue_keeps_its_results_through_the_flood_of_another() {
         displace(&rig).await;
         assert!(status(&rig, "job-0").await.expect("its result").ended_at.is_some());
     }
+}
+
+#[tokio::test]
+async fn the_waiting_jobs_of_a_tenant_pin_no_finished_job() {
+    let mut rig = rig_of(4);
+    let mut settings = Settings::default();
+    let field = FIELDS.iter().find(|field| field.name == "tenantRateLimit").unwrap();
+    settings.set(field, &"1/h".into()).unwrap();
+    create(&rig, &settings).await;
+    for id in ["a", "b", "cancelled", "c"] {
+        rig.ok(send(id, &[(TENANT, "acme")])).await;
+    }
+    end(&rig, JobOutcome::Succeed).await;
+    let mut cancel = crate::jobs::cancel("cancelled");
+    cancel.ext.set("consumerGroup", "t");
+    rig.ok(cancel).await;
+    // Three times the log passes, and no send is refused.
+    for number in 0..120 {
+        rig.ok(message("t", BODY, &[(TENANT, &format!("customer-{number}"))])).await;
+        end(&rig, JobOutcome::Succeed).await;
+        rig.broker.truncate_log().await.unwrap();
+    }
+    assert!(rig.broker.core().state.store().segments().len() <= 5);
+    assert!(rig.pop("t", "t", 1, HOUR).await.is_empty(), "the rate still applies");
+    assert_eq!(counts(&rig, "t").lag, 2);
+    for id in ["b", "c"] {
+        rig = rebuilt(rig).await;
+        assert_eq!(status(&rig, id).await.expect("the job").state, JobState::Waiting);
+        rig.clock.advance(HOUR + 60_000);
+        assert_eq!(rig.drain_in_order("t", "t").await, [id]);
+    }
+    assert_eq!(counts(&rig, "t").lag, 0);
 }

@@ -23,6 +23,8 @@ use super::types::{InFlightLimit, Lease, QueuePosition};
 const DEFERRED_FACTOR: usize = 20;
 /// Beyond this many deferred rows, blocked messages wait in lanes.
 const DEFERRED_ROWS_MAX: usize = 4_096;
+/// Retention takes messages out of lanes up to this many deferred rows, which bounds their memory.
+const UNPINNED_ROWS_MAX: usize = 65_536;
 
 /// The rows and lanes of a queue that have changed since the shares last looked.
 #[derive(Clone, Debug, Default)]
@@ -183,6 +185,13 @@ impl Queue {
     /// Returns whether a blocked message should rather wait in a lane than in a row.
     pub(super) fn has_many_deferred(&self, in_flight_max: usize) -> bool {
         self.deferred >= DEFERRED_ROWS_MAX.min(in_flight_max.saturating_mul(DEFERRED_FACTOR / 2))
+    }
+
+    /// Returns whether retention may defer another message. 0 is no limit on leases.
+    pub(super) fn has_room_for_lanes(&self, in_flight_max: usize) -> bool {
+        // The other half of the deferred rows stays free, so that unread messages can be leased.
+        let half = in_flight_max.saturating_mul(DEFERRED_FACTOR / 2);
+        self.deferred < UNPINNED_ROWS_MAX && (in_flight_max == 0 || self.deferred < half)
     }
 
     /// Returns whether a pull consumer has uncommitted messages of this queue.
