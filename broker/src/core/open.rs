@@ -115,6 +115,7 @@ impl Core {
         }
         core.state.restore_notes()?;
         core.state.restore_marks()?;
+        core.state.restore_cancelled_delays()?;
         core.state.restore_joins()?;
         core.state.count_retry_backlog();
         core.state.open_named_topics();

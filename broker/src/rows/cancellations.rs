@@ -53,7 +53,7 @@ impl Cancellations {
             let value = if key.starts_with(NOTES) {
                 JobNote { cancelled_ms: Some(*time_ms), ..JobNote::default() }.encode()
             } else {
-                let id = u32::from_be_bytes(*key.strip_prefix(undue::FIRST)?.last_chunk()?);
+                let id = undue::group(key)?;
                 groups.iter().find(|group| group.id == id)?.config.group_name.clone().into_bytes()
             };
             Some((key.clone(), value))

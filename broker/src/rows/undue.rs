@@ -21,12 +21,12 @@ pub(crate) fn key(row: &ParkedMessage, group: u32) -> Vec<u8> {
     [&prefix(row)[..], &group.to_be_bytes()].concat()
 }
 
-/// Returns the key of a row's message in keyspace `Timer`, if the row is that of `group`.
-pub(crate) fn timer_key(key: &[u8], group: u32) -> Option<&[u8]> {
-    key.strip_prefix(FIRST)?.strip_suffix(&group.to_be_bytes())
+/// Returns the id of a row's group.
+pub(crate) fn group(key: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(*key.strip_prefix(FIRST)?.last_chunk()?))
 }
 
-/// Returns that key for the row of any group.
+/// Returns the key of a row's message in keyspace `Timer`.
 pub(crate) fn message_key(key: &[u8]) -> Option<&[u8]> {
     Some(key.strip_prefix(FIRST)?.split_last_chunk::<4>()?.0)
 }

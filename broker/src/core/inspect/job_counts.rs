@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::job::JobState;
-use waybill_store::{Keyspace, ParkedMessage, QueueKey};
+use waybill_store::QueueKey;
 
 use super::Inspector;
 use super::job_sources::Source;
@@ -15,18 +15,16 @@ use crate::core::ends::JobSet;
 use crate::core::state::filter::tag_hash;
 use crate::core::state::positions::Match;
 use crate::core::state::queues::queues;
+use crate::core::state::undue::Canceller;
 use crate::error::BrokerError;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_ENTRIES_MAX};
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
-use crate::rows::undue;
 
 /// The entries or rows that are examined between two yields.
 const PAGE: usize = 1_024;
 /// A read counts as at least this many bytes, which bounds the number of reads too.
 const READ_BYTES_MIN: usize = 4 * 1024;
-/// The most pages of cancelled delayed messages that one count examines.
-const UNDUE_PAGES_MAX: usize = 64;
 
 /// By the id of a dead-letter topic or a result topic. It is locked before any other lock.
 pub(super) type EndTallies = tokio::sync::Mutex<HashMap<u32, EndTally>>;
@@ -68,7 +66,7 @@ impl Inspector {
             is_approximate: false,
         };
         let mut counts = counting.queued();
-        counts.scheduled = counting.scheduled().await?;
+        counts.scheduled = counting.scheduled();
         let letters = counting.ends(Source::DeadLetters).await?;
         let results = counting.ends(Source::Results).await?;
         (counts.failed, counts.succeeded) = (letters.failed, results.succeeded);
@@ -108,26 +106,11 @@ impl Counting<'_> {
     }
 
     /// Counts the delayed messages that the group has not cancelled.
-    async fn scheduled(&mut self) -> Result<u64, BrokerError> {
-        let store = &self.inspector.state.store;
-        let (mut count, mut from) = (store.delayed_count(self.topic.id), undue::FIRST.to_vec());
-        for _ in 0..UNDUE_PAGES_MAX {
-            let page = store.range(Keyspace::Meta, &from, undue::END, PAGE)?;
-            let Some((last, _)) = page.last().filter(|_| count > 0) else { return Ok(count) };
-            from = [last.as_ref(), &[0]].concat();
-            for (key, _) in &page {
-                let Some(key) = undue::timer_key(key, self.group.id) else { continue };
-                let is_own = self.is_only_topic || {
-                    let row = store.get(Keyspace::Timer, key)?;
-                    let row = row.and_then(|value| ParkedMessage::read(key, &value));
-                    row.is_some_and(|row| row.queue.topic == self.topic.id)
-                };
-                count = count.saturating_sub(u64::from(is_own));
-            }
-            tokio::task::yield_now().await;
-        }
-        self.is_approximate = true;
-        Ok(count)
+    fn scheduled(&self) -> u64 {
+        let state = &self.inspector.state;
+        let canceller = Canceller { group: self.group.id, topic: self.topic.id };
+        let cancelled = state.cancelled_delays.count(canceller);
+        state.store.delayed_count(self.topic.id).saturating_sub(cancelled)
     }
 
     async fn ends(&mut self, source: Source) -> Result<JobCounts, BrokerError> {

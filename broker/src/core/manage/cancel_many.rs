@@ -17,6 +17,7 @@ use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::check_plain;
 use crate::core::state::queues::queues;
+use crate::core::state::undue::Canceller;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
@@ -119,6 +120,9 @@ impl Manager {
             } else if !self.state.is_cancelled_while_delayed(row, of.group)? {
                 let (name, key) = (&of.group_name, undue::key(row, of.group));
                 commits.push(self.settle.submit_with_cancelled(name, payload, row.position, key));
+                self.state
+                    .cancelled_delays
+                    .add(Canceller { group: of.group, topic: row.queue.topic });
             }
         }
         for commit in commits {

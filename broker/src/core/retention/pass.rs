@@ -128,7 +128,7 @@ impl Retention<'_> {
             retainer.append.forget_delayed_of_deleted_topics().await?;
         }
         if retainer.append.lacks_space() {
-            retainer.append.forget_cancelled_delayed().await?;
+            retainer.append.forget_cancelled_delayed(u64::MAX).await?;
         }
         let uptime = self.uptime(retainer);
         let space = divide(self.measure(policy, &uptime).await?, policy, uptime.now());
@@ -144,6 +144,10 @@ impl Retention<'_> {
             self.warn_of_excess(&space.due, &space, None);
             return Ok(self.remember(RetentionReport::default(), 0));
         };
+        if space.due.end_of_expired() > 0 {
+            // They have been kept for as long as any ended job, and need not be copied for a year.
+            retainer.append.forget_cancelled_delayed(space.due.end_of_expired()).await?;
+        }
         retainer.unpin_lanes(expire).await?;
         let mut choice = self.choose(&space, expire, &uptime).await?;
         let plan = &choice.plan;

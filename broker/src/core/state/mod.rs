@@ -108,6 +108,7 @@ pub struct State {
     pub(super) holders: Holders,
     pub(super) journal: Journal,
     pub(super) notes: AllNotes,
+    pub(super) cancelled_delays: undue::CancelledDelays,
     pub(super) joins: joins::Joins,
     pub(super) suspects: Suspects,
     /// `maxRetryingMessages` while it is reached, and otherwise 0.
@@ -155,6 +156,7 @@ impl State {
             journal: Journal::new(lease_clock.now()),
             redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
             notes: AllNotes::default(),
+            cancelled_delays: undue::CancelledDelays::default(),
             joins: joins::Joins::default(),
             config,
             clock,

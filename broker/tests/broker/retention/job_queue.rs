@@ -339,3 +339,30 @@ async fn the_waiting_jobs_of_a_tenant_pin_no_finished_job() {
     }
     assert_eq!(counts(&rig, "t").lag, 0);
 }
+
+async fn scheduled(rig: &Rig) -> u64 {
+    let request = command(own::BROWSE_JOBS, &[("consumerGroup", "t")]).with_body("{}");
+    let answer: serde_json::Value = serde_json::from_slice(&rig.ok(request).await.body).unwrap();
+    answer["counts"]["scheduled"].as_u64().unwrap_or(0)
+}
+
+#[tokio::test]
+async fn cancelled_delays_are_not_counted_and_leave_with_their_segment() {
+    let mut rig = rig();
+    create(&rig, &Settings::default()).await;
+    for (id, days) in [("soon", 1), ("late", 300), ("stays", 300)] {
+        rig.ok(send(id, &[(properties::TIMER_DELAY_MS, &(days * DAY).to_string())])).await;
+    }
+    for id in ["soon", "late", "late"] {
+        rig.call(command(own::CANCEL_MESSAGE, &[("consumerGroup", "t"), ("messageId", id)])).await;
+    }
+    assert_eq!(scheduled(&rig).await, 1);
+    rig = rig.reopen();
+    assert_eq!(scheduled(&rig).await, 1);
+    rig.clock.advance(DAY + HOUR);
+    assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
+    assert!(rig.drain_ids("t", "t").await.is_empty());
+    assert_eq!(scheduled(&rig).await, 1);
+    assert_eq!(next_round(&rig).await.moved, 1, "only the job that is still wanted");
+    assert_eq!(scheduled(&rig).await, 1);
+}

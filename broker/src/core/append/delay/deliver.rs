@@ -159,6 +159,7 @@ impl Appender {
             self.delays.timer.lock().failed();
             return Err(error.into());
         }
+        self.state.cancelled_delays.remove(&due.cancellations);
         self.delays.timer.lock().moved();
         for (queue, queues) in queues {
             queues.arrived(queue.queue);
@@ -197,6 +198,7 @@ impl Appender {
             let due = DueRows { rows, damaged: Vec::new(), lost: Vec::new(), cancellations };
             let PendingDelivery { commit, queues, moved } = appender.link(&due);
             commit.await?;
+            appender.state.cancelled_delays.remove(&due.cancellations);
             queues.iter().for_each(|(key, topic)| topic.arrived(key.queue));
             for (topic, count) in moved.into_values() {
                 if let Some(topic) = topic {

@@ -2,6 +2,8 @@
 //!
 //! The timer tracks the rows being moved and being recalled, so no row is ever both.
 
+use std::collections::HashMap;
+
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::recall::RecallHandle;
 
@@ -9,6 +11,7 @@ use super::RecallError;
 use super::deliver::readable;
 use crate::core::append::Appender;
 use crate::core::state::attributes::keeps_unfinished;
+use crate::core::state::undue::Cancellation;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::undue;
@@ -17,6 +20,7 @@ use waybill_store::{Admit, Batch, Commit, Keyspace, ParkedMessage, StoreError};
 /// A submitted batch that removes delayed messages.
 struct PendingRecall {
     rows: Vec<ParkedMessage>,
+    cancellations: HashMap<u64, Vec<Cancellation>>,
     commit: Commit,
 }
 
@@ -159,18 +163,17 @@ impl Appender {
         let mut batch = Batch::new();
         rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
         // A row that stays behind is harmless, as no other message gets its position.
-        for cancellation in
-            self.state.cancellations_of(&rows).unwrap_or_default().values().flatten()
-        {
+        let cancellations = self.state.cancellations_of(&rows).unwrap_or_default();
+        for cancellation in cancellations.values().flatten() {
             batch.delete(Keyspace::Meta, &cancellation.key);
         }
-        PendingRecall { rows, commit: self.state.store.submit(batch) }
+        PendingRecall { rows, cancellations, commit: self.state.store.submit(batch) }
     }
 
     /// Waits until the removal is durable and returns the number of messages removed.
     async fn finish_recall(
         &self,
-        PendingRecall { rows, commit }: PendingRecall,
+        PendingRecall { rows, cancellations, commit }: PendingRecall,
     ) -> Result<u64, BrokerError> {
         let committed = commit.await;
         let mut timer = self.delays.timer.lock();
@@ -178,6 +181,7 @@ impl Appender {
             timer.recalled(row.position, committed.is_err().then_some(row.time_ms));
         }
         committed?;
+        self.state.cancelled_delays.remove(&cancellations);
         Ok(rows.len() as u64)
     }
 
@@ -239,7 +243,12 @@ impl Appender {
 
     /// Removes the delayed jobs that all groups have cancelled, if their topic keeps jobs only
     /// until they are finished. They would pin the log until they are due.
-    pub(in crate::core) async fn forget_cancelled_delayed(&self) -> Result<(), BrokerError> {
+    ///
+    /// Only those go that were first stored before the position `until`.
+    pub(in crate::core) async fn forget_cancelled_delayed(
+        &self,
+        until: u64,
+    ) -> Result<(), BrokerError> {
         let (state, mut from) = (&*self.state, undue::FIRST.to_vec());
         while state.store.admit(Admit::Deletion).is_ok() {
             let page = state.store.range(Keyspace::Meta, &from, undue::END, limits::TIMER_BATCH)?;
@@ -249,6 +258,7 @@ impl Appender {
             for key in page.iter().filter_map(|(key, _)| undue::message_key(key)) {
                 if let Some(value) = state.store.get(Keyspace::Timer, key)?
                     && let Some(row) = ParkedMessage::read(key, &value)
+                    && row.position < until
                     && let Some(topic) = state.catalog.topic_by_id(row.queue.topic)
                     && keeps_unfinished(&topic.config)
                     && state.is_cancelled_by_all(&row)?
