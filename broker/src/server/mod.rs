@@ -282,7 +282,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         TRANSFER_MESSAGES => transfer::transfer(broker, command).await,
         STORE_TRANSFERRED => transfer::store(broker, command).await,
         SHARE_READERS => transfer::share_readers(broker, command).await,
-        DESCRIBE_LOG => backup::describe(broker).await,
+        DESCRIBE_LOG => backup::describe(broker, command).await,
         CHECK_SEGMENT => backup::check(broker, command).await,
         READ_SEGMENT => backup::read(broker, command).await,
         _ => tools::throttle(broker, command, Box::pin(tools::reject(code))).await,

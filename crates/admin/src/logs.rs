@@ -20,7 +20,21 @@ pub fn take(log: &str) -> Request<HostedLog> {
 
 /// Lists the segments of a broker's log. `T` comes from the store, which defines their outline.
 pub fn describe<T: DeserializeOwned + 'static>() -> Request<T> {
-    Request::new(Command::request(own::DESCRIBE_LOG), |answer| {
+    description(&[])
+}
+
+/// Like [`describe`], and stops the broker's commits for at most 100 ms.
+pub fn pause<T: DeserializeOwned + 'static>() -> Request<T> {
+    description(&[("pause", field(true))])
+}
+
+/// Like [`describe`], after ending the pause with this number.
+pub fn resume<T: DeserializeOwned + 'static>(pause: u64) -> Request<T> {
+    description(&[("resume", field(pause))])
+}
+
+fn description<T: DeserializeOwned + 'static>(fields: &[(&str, Option<String>)]) -> Request<T> {
+    Request::new(with_fields(own::DESCRIBE_LOG, fields), |answer| {
         serde_json::from_slice(&answer.body).map_err(Error::unreadable)
     })
 }

@@ -2,18 +2,21 @@
 //!
 //! The broker only reads. No request names a path, a host or keys, so no caller can make it write
 //! anywhere. The log has every message, so these requests need a super user.
+//!
+//! For a backup of several brokers, DESCRIBE_LOG with `pause` also stops commits for a moment. The
+//! end that it names counts only if DESCRIBE_LOG with `resume` then says that the pause has lasted.
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use waybill_protocol::remoting::Command;
 
 use crate::Broker;
 use crate::error::BrokerError;
-use crate::server::{HandlerResult, ok, required_number};
-use waybill_store::{Store, StoreError};
+use crate::server::{HandlerResult, ok, optional_number, required_number};
+use waybill_store::{LogOutline, Store, StoreError};
 
 /// Limits the threads and the share of the disk that backups take from clients.
 static READERS: Semaphore = Semaphore::const_new(2);
@@ -21,8 +24,16 @@ static READERS: Semaphore = Semaphore::const_new(2);
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const SYNC_POLL: Duration = Duration::from_millis(20);
 
-pub(crate) async fn describe(broker: &Broker) -> HandlerResult {
+pub(crate) async fn describe(broker: &Broker, command: &Command) -> HandlerResult {
     let store = broker.core().state.store().clone();
+    if command.ext.get("pause").is_some() {
+        // This answer must not wait for the disk. The one to `resume` does that.
+        let pause = store.pause_commits();
+        let mut body = description(broker, &store.outline()?);
+        body["pause"] = json!(pause);
+        return Ok(ok().with_body(body.to_string()));
+    }
+    let resumed = optional_number(command, "resume")?.map(|pause| store.resume_commits(pause));
     // A former owner lacks what its successor has confirmed.
     store.prove(store.moment(), WAIT_MAX).await?;
     let outline = store.outline()?;
@@ -33,13 +44,21 @@ pub(crate) async fn describe(broker: &Broker) -> HandlerResult {
         }
     };
     timeout(WAIT_MAX, durable).await.map_err(|_| StoreError::Busy)?;
-    let body = json!({
+    let mut body = description(broker, &outline);
+    if let Some(has_lasted) = resumed {
+        body["hasLasted"] = json!(has_lasted);
+    }
+    Ok(ok().with_body(body.to_string()))
+}
+
+fn description(broker: &Broker, outline: &LogOutline) -> Value {
+    json!({
         "cluster": broker.config().broker_cluster_name,
         "broker": broker.name(),
         "end": outline.end,
         "segments": outline.segments,
-    });
-    Ok(ok().with_body(body.to_string()))
+        "canPause": true,
+    })
 }
 
 pub(crate) async fn check(broker: &Broker, command: &Command) -> HandlerResult {

@@ -23,6 +23,13 @@ pub(super) async fn case(rig: &Rig) {
     rig.send("t", "later").await;
     let checked = body(&rig.ok(ask(own::CHECK_SEGMENT, &[])).await);
     assert_eq!(checked, json!({ "bytes": end, "parts": [part_checksum(&bytes)] }));
+    // A pause ends by itself, and no send is confirmed before that.
+    let paused = body(&rig.ok(ask(own::DESCRIBE_LOG, &[("pause", 1)])).await);
+    rig.send("t", "held").await;
+    let resume = [("resume", paused["pause"].as_u64().unwrap())];
+    let resumed = body(&rig.ok(ask(own::DESCRIBE_LOG, &resume)).await);
+    assert_eq!(resumed["hasLasted"], false);
+    assert!(resumed["end"].as_u64() > paused["end"].as_u64());
     for (code, field, value, expected) in [
         (own::CHECK_SEGMENT, "end", u64::MAX, response::QUERY_NOT_FOUND),
         (own::CHECK_SEGMENT, "seed", seed ^ 1, response::QUERY_NOT_FOUND),

@@ -37,6 +37,20 @@ impl Store {
         Ok(LogOutline { end, segments: segments.iter().map(outline).collect() })
     }
 
+    /// Keeps further batches from becoming visible or confirmed, for at most 100 ms.
+    ///
+    /// Returns the number of the pause, or `None` during another.
+    #[must_use]
+    pub fn pause_commits(&self) -> Option<u64> {
+        self.shared().pause.begin()
+    }
+
+    /// Ends the pause with this number. Returns whether it has lasted until now.
+    #[must_use]
+    pub fn resume_commits(&self, pause: u64) -> bool {
+        self.shared().pause.end(pause)
+    }
+
     /// Verifies the records of a segment that precede `end`, and returns their checksums. Blocks.
     ///
     /// A running broker never reads most of its log again, but a restore needs every record.

@@ -23,6 +23,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::RwLock;
 
 use self::checkpoint::Alarm;
+use self::commit::pause::Pause;
 use self::commit::queue::CommitQueue;
 use self::remote::RemoteLog;
 use self::state::{Snapshot, State};
@@ -58,6 +59,7 @@ pub(crate) struct Shared {
     pub(crate) space: Space,
     pub(crate) flusher: Flusher,
     pub(crate) commit_queue: CommitQueue,
+    pub(crate) pause: Pause,
     pub(crate) state: RwLock<State>,
     /// A part of `state` that is read without its lock.
     pub(crate) deduplication: Arc<DeduplicationKeys>,
@@ -112,6 +114,7 @@ impl Shared {
             segments,
             space,
             commit_queue: CommitQueue::with_bell(bell),
+            pause: Pause::default(),
             state,
             deduplication,
             index,

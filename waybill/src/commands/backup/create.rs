@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use serde_json::json;
 use waybill_ops::clock::{Clock, SystemClock};
-use waybill_store::{Creation, ObjectInfo, SegmentOutline};
+use waybill_store::{Creation, LogOutline, ObjectInfo, SegmentOutline};
 
 use super::expire::{self, expire};
 use super::history::{Expiry, Summary};
 use super::lock::Lock;
 use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
+use super::moment::{self, Moment};
 use super::progress::{ProgressPrinter, size};
 use super::repository::{Access, Repository};
 use super::source::{CopyError, Description, Source};
@@ -143,11 +144,9 @@ impl Args {
         let rank = next_rank(repository, &existing, lock).await?.filter(|it| *it > created_ms);
         let stored = repository.sizes(PARTS).await?;
         let progress = ProgressPrinter::new(format);
-        let mut copier = Copier { repository, lock, stored, progress, copied_bytes: 0 };
-        let mut logs = Vec::new();
-        for source in sources {
-            logs.push(copier.copy_log(source).await?);
-        }
+        let closed = BTreeMap::new();
+        let mut copier = Copier { repository, lock, stored, closed, progress, copied_bytes: 0 };
+        let Copies { logs, problem } = copier.copy_logs(sources).await?;
         let (copied, manifest) =
             (copier.copied_bytes, Manifest { version: VERSION, name, created_ms, rank, logs });
         let name = &manifest.name;
@@ -164,10 +163,17 @@ impl Args {
             }
         };
         let (bytes, brokers) = (manifest.bytes(), manifest.brokers());
-        let result = json!({
+        let mut result = json!({
             "name": name, "brokers": brokers, "bytes": bytes, "copiedBytes": copied,
             "removed": removed, "diverged": diverged,
         });
+        if let Some(problem) = problem {
+            result["oneMoment"] = json!(false);
+            output::note(&format!(
+                "warning: the logs are not of one moment, because {problem}; after a restore, a \
+                 job may have ended without the jobs that it sent"
+            ));
+        }
         output::print(format, &result, |_| {
             let (brokers, bytes, copied) = (brokers.join(", "), size(bytes), size(copied));
             let first =
@@ -245,44 +251,110 @@ async fn publish(
     repository.list_current(BACKUPS, is_listed).await.map(drop)
 }
 
+/// The logs of a backup.
+struct Copies {
+    logs: Vec<LogCopy>,
+    /// Why they are not of one moment, if they are not.
+    problem: Option<&'static str>,
+}
+
+/// Tells a segment from all others.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SegmentName {
+    address: String,
+    base: u64,
+    seed: u32,
+}
+
 struct Copier<'a, 'r> {
     repository: &'a Repository,
     lock: &'a mut Lock<'r>,
     /// The sizes of the repository's parts, by name.
     stored: BTreeMap<String, u64>,
+    /// The segments that are copied and cannot grow. A further round need not read them again.
+    closed: BTreeMap<SegmentName, SegmentCopy>,
     progress: ProgressPrinter,
     copied_bytes: u64,
 }
 
 impl Copier<'_, '_> {
-    /// Copies the oldest segments first, because retention removes them first.
-    async fn copy_log(&mut self, source: &Source) -> Result<LogCopy, Failure> {
-        let mut end = 0;
-        'round: for _ in 0..ROUNDS_MAX {
-            let Description { cluster, broker, log } = source.describe().await?;
-            if log.end < std::mem::replace(&mut end, log.end) {
-                let failure = Failure::failed(format!("{broker} lost its log during the backup"));
-                return Err(failure.hint("again after checking the broker's volume"));
+    async fn copy_logs(&mut self, sources: &[Source]) -> Result<Copies, Failure> {
+        let mut ends = vec![0; sources.len()];
+        if sources.len() > 1 {
+            // Little then remains to be copied after the moment, so retention seldom overtakes it.
+            for (source, end) in sources.iter().zip(&mut ends) {
+                let Description { broker, log, .. } = source.describe().await?;
+                *end = log.end;
+                for index in 0..log.segments.len().saturating_sub(1) {
+                    match self.copy_once(source, &broker, &log, index).await {
+                        Ok(_) | Err(CopyError::Removed) => {}
+                        Err(CopyError::Failed(failure)) => return Err(failure),
+                    }
+                }
             }
-            let start = log.segments.first().map_or(0, |first| first.base);
-            let mut segments = Vec::new();
-            for segment in log.segments {
-                let (done, total) =
-                    (segment.base.saturating_sub(start), log.end.saturating_sub(start));
-                self.progress.report(&broker, done, total);
-                match self.copy_segment(source, segment, log.end).await {
-                    Ok(copy) => segments.push(copy),
+        }
+        let mut address = "";
+        'round: for _ in 0..ROUNDS_MAX {
+            let Moment { logs, problem } = moment::fix(sources).await?;
+            let mut copies = Vec::new();
+            for ((source, log), end) in sources.iter().zip(logs).zip(&mut ends) {
+                address = &source.broker.address;
+                match self.copy_log(source, log, end).await {
+                    Ok(copy) => copies.push(copy),
                     Err(CopyError::Removed) => continue 'round,
                     Err(CopyError::Failed(failure)) => return Err(failure),
                 }
             }
-            return Ok(LogCopy { cluster, broker, end: log.end, segments });
+            return Ok(Copies { logs: copies, problem });
         }
-        let address = &source.broker.address;
         Err(Failure::failed(format!(
             "the broker at {address} drops its log faster than it is copied"
         ))
         .hint("a faster way to the repository, or a longer retention"))
+    }
+
+    /// Copies the oldest segments first, because retention removes them first.
+    ///
+    /// `known_end` is the end that the log had before.
+    async fn copy_log(
+        &mut self,
+        source: &Source,
+        Description { cluster, broker, log, .. }: Description,
+        known_end: &mut u64,
+    ) -> Result<LogCopy, CopyError> {
+        if log.end < std::mem::replace(known_end, log.end) {
+            let failure = Failure::failed(format!("{broker} lost its log during the backup"));
+            return Err(failure.hint("again after checking the broker's volume").into());
+        }
+        let mut segments = Vec::new();
+        for index in 0..log.segments.len() {
+            segments.push(self.copy_once(source, &broker, &log, index).await?);
+        }
+        Ok(LogCopy { cluster, broker, end: log.end, segments })
+    }
+
+    /// Copies the segment at `index`, unless it was closed when it was last copied.
+    async fn copy_once(
+        &mut self,
+        source: &Source,
+        broker: &str,
+        log: &LogOutline,
+        index: usize,
+    ) -> Result<SegmentCopy, CopyError> {
+        let segment = *log.segments.get(index).ok_or(CopyError::Removed)?;
+        let address = source.broker.address.clone();
+        let name = SegmentName { address, base: segment.base, seed: segment.seed };
+        if let Some(copy) = self.closed.get(&name) {
+            return Ok(copy.clone());
+        }
+        let start = log.segments.first().map_or(0, |first| first.base);
+        let done = segment.base.saturating_sub(start);
+        self.progress.report(broker, done, log.end.saturating_sub(start));
+        let copy = self.copy_segment(source, segment, log.end).await?;
+        if index + 1 < log.segments.len() {
+            self.closed.insert(name, copy.clone());
+        }
+        Ok(copy)
     }
 
     async fn copy_segment(

@@ -42,7 +42,7 @@ impl Summary {
 
     /// Summarises the backup that would be made of these logs now.
     pub(super) fn planned(logs: Vec<Description>) -> Self {
-        let summarise = |Description { cluster, broker, log }| LogSummary {
+        let summarise = |Description { cluster, broker, log, .. }| LogSummary {
             owner: (cluster, broker),
             end: log.end,
             bytes: 0,

@@ -15,6 +15,7 @@ mod expire;
 mod history;
 mod lock;
 mod manifest;
+mod moment;
 pub(super) mod progress;
 mod replaces;
 mod repository;

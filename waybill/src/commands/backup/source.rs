@@ -19,11 +19,19 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The response to DESCRIBE_LOG.
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Description {
     pub(super) cluster: String,
     pub(super) broker: String,
     #[serde(flatten)]
     pub(super) log: LogOutline,
+    #[serde(default)]
+    pub(super) can_pause: bool,
+    /// The number of the pause that the request has begun.
+    pub(super) pause: Option<u64>,
+    /// Whether the pause that the request has ended had lasted until then.
+    #[serde(default)]
+    has_lasted: bool,
 }
 
 /// Why a segment was not copied.
@@ -46,7 +54,19 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) async fn describe(&self) -> Result<Description, Failure> {
-        let request = logs::describe();
+        self.description(logs::describe()).await
+    }
+
+    pub(super) async fn pause(&self) -> Result<Description, Failure> {
+        self.description(logs::pause()).await
+    }
+
+    /// Returns whether the pause has lasted until now. The end that it named is then durable.
+    pub(super) async fn resume(&self, pause: u64) -> Result<bool, Failure> {
+        Ok(self.description(logs::resume(pause)).await?.has_lasted)
+    }
+
+    async fn description(&self, request: Request<Description>) -> Result<Description, Failure> {
         let answer = self.call(request.command()).await?;
         request.read(answer).map_err(|error| match error {
             Error::Unreadable(_) => self.invalid("description of its log"),

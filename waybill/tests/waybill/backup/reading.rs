@@ -121,3 +121,46 @@ users:
     assert!(!site.path("repository").exists());
     assert!(create("root").status.success());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_backup_that_has_a_write_has_all_that_other_brokers_confirmed_before() {
+    let site = Site::new();
+    let first = broker("first", 15).await;
+    let second = broker("second", 15).await;
+    let brokers = [first.broker.clone(), second.broker.clone()];
+    // A pipeline goes on while the first log is copied.
+    let address = relay(&first.broker, move |code, answer| {
+        let brokers = brokers.clone();
+        async move {
+            if code == own::CHECK_SEGMENT {
+                for broker in &brokers {
+                    send(broker, 1).await;
+                }
+            }
+            answer
+        }
+    })
+    .await;
+    site.create(&address, &["--broker", &second.address]).ok();
+    for name in ["first", "second"] {
+        site.restore("latest", name, &["--log", name]).ok();
+        assert_eq!(offsets(&site.path(name)), (0, 16), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_without_a_common_moment_succeeds_and_says_so() {
+    let site = Site::new();
+    let old = broker("old", 1).await;
+    let new = broker("new", 1).await;
+    let address = relay(&old.broker, |code, mut answer| {
+        if code == own::DESCRIBE_LOG {
+            answer.body = String::from_utf8_lossy(&answer.body).replace("canPause", "other").into();
+        }
+        std::future::ready(answer)
+    })
+    .await;
+    let made = site.create(&address, &["--broker", &new.address]).json();
+    assert_eq!(made["oneMoment"], false);
+    site.verify("latest").ok();
+}

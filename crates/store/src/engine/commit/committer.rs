@@ -207,6 +207,7 @@ pub(crate) fn build_deferred(shared: &Shared, deferred: DeferredBatch) -> Option
 
 /// Makes a written group, which ends at `end`, visible to readers.
 pub(crate) fn apply(shared: &Shared, group: &[Submission], end: u64, segment_end: u64) {
+    let no_pause = shared.pause.wait();
     // This comes first, so that a reader that finds an entry can read its payload.
     shared.segments.set_committed(end);
     shared.segment_end.set(segment_end);
@@ -217,6 +218,7 @@ pub(crate) fn apply(shared: &Shared, group: &[Submission], end: u64, segment_end
     }
     shared.set_applied(&state);
     drop(state);
+    drop(no_pause);
     if shared.checkpoint_is_due() {
         shared.alarm.ring_due();
     }

@@ -1,6 +1,7 @@
 //! Commits: a batch waits in `queue.rs`, and `committer.rs` writes it and reports its result.
 
 pub(crate) mod committer;
+pub(crate) mod pause;
 pub(crate) mod queue;
 
 use std::future::Future;
