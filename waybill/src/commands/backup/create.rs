@@ -144,8 +144,19 @@ impl Args {
         let rank = next_rank(repository, &existing, lock).await?.filter(|it| *it > created_ms);
         let stored = repository.sizes(PARTS).await?;
         let progress = ProgressPrinter::new(format);
-        let closed = BTreeMap::new();
-        let mut copier = Copier { repository, lock, stored, closed, progress, copied_bytes: 0 };
+        // Reading the repository takes time and may cost money, so only a removal is worth it.
+        let may_remove = self.keep.is_some_and(|keep| existing.len() >= keep.into());
+        let unverified =
+            if may_remove { stored.keys().cloned().collect() } else { BTreeSet::new() };
+        let mut copier = Copier {
+            repository,
+            lock,
+            stored,
+            unverified,
+            closed: BTreeMap::new(),
+            progress,
+            copied_bytes: 0,
+        };
         let Copies { logs, problem } = copier.copy_logs(sources).await?;
         let (copied, manifest) =
             (copier.copied_bytes, Manifest { version: VERSION, name, created_ms, rank, logs });
@@ -271,6 +282,8 @@ struct Copier<'a, 'r> {
     lock: &'a mut Lock<'r>,
     /// The sizes of the repository's parts, by name.
     stored: BTreeMap<String, u64>,
+    /// The parts that must be read before the backup may rely on them.
+    unverified: BTreeSet<String>,
     /// The segments that are copied and cannot grow. A further round need not read them again.
     closed: BTreeMap<SegmentName, SegmentCopy>,
     progress: ProgressPrinter,
@@ -357,6 +370,28 @@ impl Copier<'_, '_> {
         Ok(copy)
     }
 
+    /// Reads the unverified parts of a segment, and returns the names of those that are damaged.
+    async fn find_damaged(&mut self, segment: &SegmentCopy) -> Result<BTreeSet<String>, Failure> {
+        let repository = self.repository;
+        let parts =
+            Vec::from_iter(segment.parts().filter(|part| self.unverified.remove(&part.name)));
+        let reads = stream::iter(parts).map(|part| async move {
+            let bytes = repository.read(&part.name).await?;
+            let is_intact = bytes.is_some_and(|bytes| part.matches(&bytes));
+            Ok::<_, Failure>(if is_intact { None } else { Some(part.name) })
+        });
+        let mut reads = reads.buffer_unordered(PARTS_IN_FLIGHT);
+        let mut damaged = BTreeSet::new();
+        while let Some(found) = reads.next().await.transpose()? {
+            if let Some(name) = found {
+                output::note(&format!("warning: {name} is damaged, and is copied again"));
+                damaged.insert(name);
+            }
+            self.lock.keep().await?;
+        }
+        Ok(damaged)
+    }
+
     async fn copy_segment(
         &mut self,
         source: &Source,
@@ -365,11 +400,16 @@ impl Copier<'_, '_> {
     ) -> Result<SegmentCopy, CopyError> {
         self.lock.keep().await?;
         let (repository, copy) = (self.repository, source.check(segment, end).await?);
+        let damaged = self.find_damaged(&copy).await?;
         // By name, because a segment may have the same bytes twice.
         let mut missing = BTreeMap::new();
-        for part in copy.parts().filter(|part| !part.is_in(&self.stored)) {
+        for part in copy.parts() {
+            if part.is_in(&self.stored) && !damaged.contains(&part.name) {
+                continue;
+            }
             if self.stored.contains_key(&part.name) {
                 repository.remove(&part.name).await?;
+                self.stored.remove(&part.name);
             }
             missing.insert(part.name.clone(), part);
         }

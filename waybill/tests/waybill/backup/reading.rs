@@ -164,3 +164,26 @@ async fn a_backup_without_a_common_moment_succeeds_and_says_so() {
     assert_eq!(made["oneMoment"], false);
     site.verify("latest").ok();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_backup_stays_while_its_replacement_is_damaged() {
+    let site = Site::new();
+    let main = broker("main", 1).await;
+    site.create(&main.address, &["--name", "good"]).ok();
+    let parts = site.path("repository/parts");
+    let good = files(&parts);
+    send(&main.broker, 12).await;
+    // The first segment's part is written when the second segment is checked.
+    let address = relay(&main.broker, move |code, answer| {
+        if code == own::CHECK_SEGMENT {
+            files(&parts)
+                .iter()
+                .filter(|part| !good.contains(part))
+                .for_each(|part| flip(part, 500));
+        }
+        std::future::ready(answer)
+    })
+    .await;
+    site.create(&address, &["--keep", "1"]).fails(1, &["cannot be removed", "is damaged"]);
+    site.verify("good").ok();
+}

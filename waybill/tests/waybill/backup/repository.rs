@@ -310,17 +310,17 @@ async fn a_log_restored_from_an_earlier_backup_does_not_push_out_the_later_one()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_backup_stays_while_its_replacement_is_damaged() {
-    let (site, main) = (Site::new(), broker("main", 1).await);
-    site.create(&main.address, &["--name", "good"]).ok();
-    let good = files(&site.path("repository/parts"));
-    send(&main.broker, 12).await;
-    site.create(&main.address, &["--name", "bad"]).ok();
-    for part in files(&site.path("repository/parts")).iter().filter(|it| !good.contains(it)) {
-        flip(part, 500);
+async fn a_damaged_part_is_copied_again_before_an_old_backup_is_removed() {
+    let (site, main) = (Site::new(), broker("main", 25).await);
+    site.create(&main.address, &["--name", "monday"]).ok();
+    for part in files(&site.path("repository/parts")) {
+        flip(&part, 500);
     }
-    site.create(&main.address, &["--keep", "1"]).fails(1, &["cannot be removed", "is damaged"]);
-    site.verify("good").ok();
+    send(&main.broker, 12).await;
+    site.create(&main.address, &["--name", "tuesday", "--keep", "1"]).ok();
+    assert_eq!(site.list("name"), ["tuesday"]);
+    site.restore("latest", "data", &[]).ok();
+    assert_eq!(offsets(&site.path("data")), (0, 37));
 }
 
 #[test]
