@@ -52,6 +52,12 @@ pub fn classify(error: &tokio_postgres::Error, names: SettingNames) -> Error {
                 names.url
             )
         }
+        None if text.contains("channel binding") => format!(
+            "channel binding needs TLS, a SCRAM password, and a server's certificate that is not \
+             signed with RSA-PSS, Ed25519 or ECDSA with SHA-512; correct that, or replace \
+             channel_binding=require in {} with sslmode=verify-full",
+            names.url
+        ),
         None => check_login(names),
     };
     Error::Rejected(format!("{text}; {remedy}"))

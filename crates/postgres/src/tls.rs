@@ -14,7 +14,8 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -78,6 +79,16 @@ pub(crate) fn remedy(error: &Error, SettingNames { url, ca, .. }: SettingNames) 
     if has_cause(error, "UnsupportedCertVersion") {
         "the server's certificate is of X.509 version 1, so issue it again with a subjectAltName"
             .to_owned()
+    } else if has_unknown_algorithm(error) {
+        "a certificate of the server or its authority uses an algorithm that Waybill lacks, such \
+         as the curve P-521; issue it again with RSA, P-256 or P-384"
+            .to_owned()
+    } else if matches!(error, Error::AlertReceived(AlertDescription::HandshakeFailure)) {
+        // The server gives no reason. Under TLS 1.2, it also sends this for a missing certificate.
+        format!(
+            "the server may have a key or a curve that Waybill lacks, such as P-521, so use RSA, \
+             P-256 or P-384; otherwise check the server's log, and any sslcert and sslkey in {url}"
+        )
     } else if matches!(error, Error::AlertReceived(_)) {
         format!("check the server's log, and any sslcert and sslkey in {url}")
     } else if is_authority(error) {
@@ -88,6 +99,16 @@ pub(crate) fn remedy(error: &Error, SettingNames { url, ca, .. }: SettingNames) 
              authority in {ca}"
         )
     }
+}
+
+fn has_unknown_algorithm(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+        )
+    )
 }
 
 fn is_authority(error: &Error) -> bool {
