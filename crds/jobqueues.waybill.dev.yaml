@@ -62,13 +62,17 @@ spec:
           name: Availability
           priority: 1
           type: string
+        - jsonPath: .status.home
+          name: Home
+          priority: 1
+          type: string
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: "A job queue on every broker of the referenced Broker, and its workers."
+          description: "A job queue on one or all brokers of the referenced Broker, and its workers."
           properties:
             spec:
-              description: "A job queue on every broker of the referenced Broker, and its workers."
+              description: "A job queue on one or all brokers of the referenced Broker, and its workers."
               properties:
                 brokerRef:
                   description: The Broker that this resource is applied to. Cannot be changed.
@@ -109,6 +113,12 @@ spec:
                       rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
+                home:
+                  description: "Where the queue lives: the name of a broker, auto for the broker with the most room, or none\nfor all brokers. A change moves the jobs. Without it, a queue stays where it is, and a new\none follows the brokers' jobQueueHome."
+                  maxLength: 127
+                  minLength: 1
+                  nullable: true
+                  type: string
                 jobTimeout:
                   description: "How long one attempt may take. Defaults to the Proxy's limit, normally 3h."
                   maxLength: 32
@@ -588,6 +598,10 @@ spec:
                   description: Failed jobs that have been neither redriven nor dismissed.
                   format: int64
                   type: integer
+                home:
+                  description: "The broker at which the queue lives, and those that it is still leaving."
+                  nullable: true
+                  type: string
                 observedGeneration:
                   default: 0
                   description: The generation of the resource that this status describes.

@@ -272,6 +272,10 @@ spec:
                   x-kubernetes-list-map-keys:
                     - type
                   x-kubernetes-list-type: map
+                home:
+                  description: "The broker at which the job queue lives, and those that it is still leaving."
+                  nullable: true
+                  type: string
                 name:
                   default: ""
                   description: The name on the brokers.

@@ -6,6 +6,9 @@ metadata:
   name: durable
 spec:
   replicas: 3
+  configuration:
+    # Each job queue lives in one log (docs/homes.md).
+    jobQueueHome: auto
   storage:
     objects:
       url: s3://waybill/shop

@@ -22,6 +22,8 @@ spec:
   # Any other key from docs/configuration-broker.md.
   configuration:
     timerMaxDelaySec: 604800
+    # Each job queue lives at one broker, so a lost broker stops no other queue (docs/homes.md).
+    jobQueueHome: auto
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}

@@ -127,6 +127,7 @@ impl Broker {
                 self.expire_jobs(),
                 self.run_schedules(),
                 self.watch_joins(),
+                self.run_homes(),
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),

@@ -33,6 +33,8 @@ spec:
   configuration:
     # Sends stop at 28 GiB, which leaves the rest of the disk to acks and the WAL.
     postgresBytesMax: 30064771072
+    # Each job queue lives in one log (docs/homes.md).
+    jobQueueHome: auto
   storage:
     objects:
       url: postgres://log-rw/app?sslmode=verify-full

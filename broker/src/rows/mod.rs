@@ -11,6 +11,7 @@ pub(crate) mod end;
 pub(crate) mod format;
 pub mod group;
 pub(crate) mod holder;
+pub(crate) mod home;
 pub(crate) mod ids;
 pub(crate) mod join;
 pub mod lane;

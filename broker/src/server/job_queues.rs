@@ -1,10 +1,10 @@
 //! OPEN_JOB_QUEUE, and the copy of a job queue that was created while this broker was away.
 
 use tracing::info;
-use waybill_protocol::internal::job_queue::{Parts, QueueRequest, Settings, check_name};
+use waybill_protocol::internal::job_queue::{Parts, Placement, QueueRequest, Settings, check_name};
 use waybill_protocol::remoting::{Command, JsonBody};
 
-use super::{HandlerResult, bounded_body, ok_json, peers};
+use super::{HandlerResult, bounded_body, homes, ok_json, peers};
 use crate::Broker;
 use crate::error::BrokerError;
 
@@ -14,7 +14,16 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
         QueueRequest::Find(name) => name,
         QueueRequest::Complete(definition) => {
             let name = definition.group.group_name.clone();
+            Box::pin(homes::place_new(broker, checked_name(&name)?, Some(&definition))).await?;
             core.manage.complete_job_queue(*definition).await?;
+            name
+        }
+        QueueRequest::Place { name, home } => {
+            let queue = checked_name(&name)?;
+            match &home {
+                Some(choice) => Box::pin(homes::place(broker, queue, choice)).await?,
+                None => Box::pin(homes::place_new(broker, queue, None)).await?,
+            }
             name
         }
         QueueRequest::State { name, settings, intent } => {
@@ -23,7 +32,28 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
             name
         }
     };
-    Ok(ok_json(&Parts { has_peers: peers::has_any(broker), ..core.manage.job_queue_parts(&name) }))
+    Ok(ok_json(&Parts {
+        has_peers: peers::has_any(broker),
+        gives_homes: homes::is_default(broker),
+        ..core.manage.job_queue_parts(&name)
+    }))
+}
+
+pub(super) fn checked_name(name: &str) -> Result<&str, BrokerError> {
+    check_name(name).map(|()| name).map_err(BrokerError::InvalidParameter)
+}
+
+/// Returns the parts at the other brokers that respond, and learns the queue's placement from them.
+pub(super) async fn find_elsewhere(broker: &Broker, name: &str) -> Result<Vec<Parts>, BrokerError> {
+    if !peers::has_any(broker) {
+        return Ok(Vec::new());
+    }
+    let request = QueueRequest::Find(name.to_owned()).command();
+    let (found, _are_all) = Box::pin(peers::ask::<Parts>(broker, &request)).await;
+    for placement in found.iter().filter_map(|parts| parts.placement.as_ref()) {
+        broker.core().state.learn_placement(name, placement)?;
+    }
+    Ok(found)
 }
 
 /// Copies a job queue from the other brokers, where a first use would create a plain topic or
@@ -33,15 +63,24 @@ pub(super) async fn adopt(broker: &Broker, name: &str) -> Result<(), BrokerError
         let config = broker.effective_config();
         config.auto_create_topic_enable || config.auto_create_subscription_group
     };
-    if !creates || !peers::has_any(broker) || check_name(name).is_err() {
+    let core = broker.core();
+    let homes = &core.state.catalog().homes;
+    // A route must name every broker of a queue that is just being moved or spread.
+    let is_wanted = |placement: &Placement| {
+        placement.is_served_by(broker.name()) && (creates || !placement.is_released)
+    };
+    let may_need = homes.with(name, is_wanted).unwrap_or(creates) || homes.is_changing(name);
+    if !may_need || !peers::has_any(broker) || check_name(name).is_err() {
         return Ok(());
     }
-    let request = QueueRequest::Find(name.to_owned()).command();
-    let (mut found, _) = Box::pin(peers::ask::<Parts>(broker, &request)).await;
+    let mut found = find_elsewhere(broker, name).await?;
+    if core.state.other_home(name).is_some() {
+        return Ok(());
+    }
     found.retain(|parts| parts.check("").is_ok());
     let Some(definition) = Parts::join(&found).definition() else { return Ok(()) };
     info!(queue = name, "copying a job queue from another broker");
-    Box::pin(broker.core().manage.complete_job_queue(definition)).await
+    Box::pin(core.manage.complete_job_queue(definition)).await
 }
 
 /// Like [`adopt`], if this broker has no group of that name.

@@ -63,7 +63,8 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
         JobAction::Cancel => {
             let selected =
                 with_children(broker, core.manage.cancel_jobs(group, topic, &filter)).await?;
-            let is_draining = broker.effective_config().permission() & perm::WRITE == 0;
+            let is_draining = broker.effective_config().permission() & perm::WRITE == 0
+                || core.state.other_home(topic).is_some();
             if is_draining && !filter.selection.dry_run {
                 let page = ChangedJobs { selected, is_draining, ..ChangedJobs::default() };
                 return Ok(ok().with_json(&page));

@@ -7,6 +7,7 @@ mod clients;
 mod connections;
 mod conventions;
 mod group_limits;
+mod homes;
 mod job_life;
 mod job_memory;
 mod job_queues;
@@ -137,7 +138,12 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
     if Treatment::of(code).proof.needs_put(answer.code) {
         Box::pin(ownership::prove(broker, command, &mut answer)).await;
     }
-    if let Some(extra_wait_ms) = broker.core().settle.extra_wait_ms()
+    let core = broker.core();
+    let extra_wait_ms = core.settle.extra_wait_ms();
+    if core.state.catalog().homes.is_used() {
+        Box::pin(homes::stamp(broker, command, &mut answer)).await;
+    }
+    if let Some(extra_wait_ms) = extra_wait_ms
         && command.is_from_waybill()
     {
         answer.ext.set_number(EXTRA_WAIT_MS, extra_wait_ms);
@@ -178,6 +184,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         OPEN_JOB_QUEUE => job_queues::open(broker, command).await,
         READ_SCHEDULES | CHANGE_SCHEDULES => schedules::serve(broker, command).await,
         SHARE_SCHEDULES => schedules::answer_peer(broker, command).await,
+        SHARE_HOMES => homes::answer_peer(broker, command).await,
         FIND_FIRST_SENDS => send_once::first_sends(broker, command).await,
         CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         POLLING_INFO => pop::polling_info(broker, command),

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use waybill_net::remoting::cluster::drop_deposed;
 use waybill_net::remoting::decisions::final_response;
 use waybill_ops::config::sidecar::addresses;
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{ClusterInfo, Command, JsonBody};
 
@@ -26,6 +27,43 @@ pub(super) fn has_any(broker: &Broker) -> bool {
     !(config.cluster_brokers.is_empty() && config.takeover_peers.is_empty())
 }
 
+/// Returns whether other brokers may have a part of this topic.
+pub(super) fn share(broker: &Broker, topic: &str) -> bool {
+    has_any(broker) && !broker.core().state.is_only_broker(topic)
+}
+
+/// The brokers of the cluster, including this one.
+pub(super) struct Members {
+    /// Those that responded to the last lookup.
+    pub(super) names: BTreeSet<String>,
+    /// The number of all.
+    pub(super) size: usize,
+}
+
+impl Members {
+    /// Returns whether it is certain that the cluster has no such broker.
+    pub(super) fn is_gone(&self, name: &str) -> bool {
+        self.names.len() == self.size && !self.names.contains(name)
+    }
+}
+
+pub(super) async fn members(broker: &Broker) -> Members {
+    let list = current(broker, None).await;
+    let mut names = BTreeSet::from_iter(list.brokers.keys().cloned());
+    names.insert(broker.name().to_owned());
+    Members { size: names.len() + list.missing, names }
+}
+
+/// Returns the number of configured addresses, which may include the broker's own.
+pub(super) fn listed(broker: &Broker) -> usize {
+    sources(&broker.effective_config()).len()
+}
+
+/// Returns the address at which another broker was last found.
+pub(super) async fn address(broker: &Broker, name: &str) -> Option<String> {
+    current(broker, None).await.brokers.get(name).cloned()
+}
+
 /// Returns the configured addresses, which may include the broker's own.
 fn sources(config: &BrokerConfig) -> BTreeSet<String> {
     if !config.cluster_brokers.is_empty() {
@@ -36,9 +74,44 @@ fn sources(config: &BrokerConfig) -> BTreeSet<String> {
 
 /// Returns the responses of the other brokers, and whether all have responded.
 pub(super) async fn ask<B: JsonBody>(broker: &Broker, request: &Command) -> (Vec<B>, bool) {
-    let read =
-        |answer: &Command| if answer.code == response::SUCCESS { answer.json().ok() } else { None };
-    ask_with(broker, request, TIMEOUT, read).await
+    ask_with(broker, request, TIMEOUT, read_body).await
+}
+
+/// Like [`ask`], for the brokers that may have a part of this topic.
+pub(super) async fn ask_about<B: JsonBody>(
+    broker: &Broker,
+    topic: &str,
+    request: &Command,
+) -> (Vec<B>, bool) {
+    ask_about_with(broker, topic, request, TIMEOUT, read_body).await
+}
+
+fn read_body<B: JsonBody>(answer: &Command) -> Option<B> {
+    if answer.code == response::SUCCESS { answer.json().ok() } else { None }
+}
+
+/// Like [`ask_with`], for the brokers that may have a part of this topic.
+pub(super) async fn ask_about_with<B>(
+    broker: &Broker,
+    topic: &str,
+    request: &Command,
+    timeout: Duration,
+    read: impl Fn(&Command) -> Option<B>,
+) -> (Vec<B>, bool) {
+    let placement = broker.core().state.catalog().homes.placement(topic);
+    let Some(placement) = placement.filter(|placement| placement.home.is_some()) else {
+        return ask_with(broker, request, timeout, read).await;
+    };
+    let mut names = BTreeSet::from_iter(placement.brokers().cloned());
+    names.remove(broker.name());
+    if names.is_empty() {
+        return (Vec::new(), true);
+    }
+    // After a move that this broker has missed, the former home would deny every job.
+    let read_current = move |answer: &Command| {
+        if Placement::version_in(answer) > Some(placement.version) { None } else { read(answer) }
+    };
+    ask_some(broker, Some(&names), request, timeout, read_current).await
 }
 
 /// Like [`ask`]. A broker has responded if `read` accepts its response.
@@ -48,11 +121,23 @@ pub(super) async fn ask_with<B>(
     timeout: Duration,
     read: impl Fn(&Command) -> Option<B>,
 ) -> (Vec<B>, bool) {
+    ask_some(broker, None, request, timeout, read).await
+}
+
+/// Asks the brokers with these names, or else all.
+async fn ask_some<B>(
+    broker: &Broker,
+    names: Option<&BTreeSet<String>>,
+    request: &Command,
+    timeout: Duration,
+    read: impl Fn(&Command) -> Option<B>,
+) -> (Vec<B>, bool) {
     let (mut answers, mut answered, mut tried) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut list = current(broker, None).await;
     // After a failure, the log may have moved to another address.
     for is_last in [false, true] {
         let mut open: Vec<_> = list.brokers.clone().into_iter().collect();
+        open.retain(|peer| names.is_none_or(|names| names.contains(&peer.0)));
         open.retain(|peer| !answered.contains(&peer.0) && tried.insert(peer.clone()));
         let calls = open.iter().map(|(_, at)| broker.cluster.call(at, request.clone(), timeout));
         let mut may_have_moved = false;
@@ -73,7 +158,10 @@ pub(super) async fn ask_with<B>(
         }
         list = current(broker, Some(&list)).await;
     }
-    let are_all = list.retry_at.is_none() && list.brokers.keys().all(|it| answered.contains(it));
+    let are_all = match names {
+        Some(names) => names.is_subset(&answered),
+        None => list.retry_at.is_none() && list.brokers.keys().all(|it| answered.contains(it)),
+    };
     (answers, are_all)
 }
 
@@ -135,6 +223,7 @@ async fn look_up(broker: &Broker, sources: BTreeSet<String>) -> PeerList {
     // Each process has one log of its own, whichever process responds for it.
     let retry_at =
         (brokers.len() < sources.len()).then(|| Instant::now() + began.elapsed() * PATIENCE);
+    let missing = sources.len().saturating_sub(brokers.len());
     brokers.remove(broker.name());
-    PeerList { sources, brokers, retry_at }
+    PeerList { sources, brokers, missing, retry_at }
 }

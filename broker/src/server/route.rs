@@ -159,6 +159,8 @@ pub(super) async fn route(broker: &Broker, command: &Command) -> HandlerResult {
             (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
         };
     let known = broker.core().state.catalog().topic(&header.topic);
+    // A queue that is moving away only finishes the jobs that are running here.
+    let perm = if broker.core().state.other_home(&header.topic).is_some() { 0 } else { perm };
     let queue_data = QueueData {
         broker_name: config.broker_name.clone(),
         read_queue_nums: read,

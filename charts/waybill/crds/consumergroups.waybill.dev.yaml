@@ -632,6 +632,10 @@ spec:
                   description: Dead letters that have not been redriven.
                   format: int64
                   type: integer
+                home:
+                  description: "The broker at which the job queue lives, and those that it is still leaving."
+                  nullable: true
+                  type: string
                 inFlight:
                   default: 0
                   description: The part of the lag that is leased to consumers.

@@ -6,7 +6,7 @@ use waybill_protocol::job::results;
 use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 use waybill_protocol::remoting::{GroupRetryPolicy, SubscriptionGroupConfig};
 
-use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, job_queue};
+use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, Site, job_queue};
 
 /// The attribute of a job queue's group whose pause comes from a spec. The brokers keep it, because
 /// a resource that is restored or created again has no status. Older brokers reject an unknown
@@ -47,12 +47,17 @@ impl GroupSettings {
         // First, because the lookup below may create the group.
         let joins_pause = self.starts_paused
             && matches!(broker.ask(views::group(&self.name).if_supported()).await?, Some(None));
+        let mut site = None;
         let existing = if self.is_job_queue {
-            let parts = job_queue::find(broker, &self.name, self.orderly).await?;
-            parts.map_err(AdminError::Refused)?.group
+            let parts = job_queue::find_placed(broker, &self.name, self.orderly).await?;
+            site = Site::of(&parts);
+            parts.group
         } else {
             broker.ask(groups::find(&self.name)).await?
         };
+        if let Some(outcome) = job_queue::elsewhere(site.as_ref()) {
+            return Ok(outcome);
+        }
         let mut wanted = self.overlay(existing.clone().unwrap_or_default());
         let was_paused = !wanted.consume_enable;
         let had_own_pause = wanted.attributes.remove(PAUSED_BY_SPEC).is_some();
@@ -71,7 +76,7 @@ impl GroupSettings {
         if change != Change::Unchanged {
             broker.ask(groups::put(existing.as_ref(), &wanted)).await?;
         }
-        Ok(ApplyOutcome { change, is_paused })
+        Ok(ApplyOutcome { change, is_paused, site })
     }
 
     /// Deletes the group, if it exists, with its leases and progress. A job queue also loses its

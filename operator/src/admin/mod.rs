@@ -19,18 +19,21 @@ pub use connection::{BrokerConnector, Connection, Limits};
 pub(crate) use counts::counts;
 pub(crate) use drain_report::{drain_report, share_readers, summary, transfer};
 pub use group::GroupSettings;
+pub use job_queue::Site;
 pub(crate) use link::Link;
 pub(crate) use ordered::find_ordered_use;
 pub use topic::TopicSettings;
 pub use unresponsive::UnresponsiveBrokers;
 
 /// The result of applying a topic or group to one broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyOutcome {
     /// The difference that was corrected.
     pub change: Change,
     /// Whether the group is paused afterwards. A topic never is.
     pub is_paused: bool,
+    /// What the broker is to a job queue that has a home.
+    pub site: Option<Site>,
 }
 
 /// The difference between a resource and one broker.

@@ -11,7 +11,7 @@ use waybill_protocol::topic::{
     keeps_unfinished, retention_hours,
 };
 
-use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, job_queue};
+use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, Site, job_queue};
 
 /// The desired settings of a topic. Settings not listed here are left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,14 +52,19 @@ impl TopicSettings {
     /// # Errors
     /// The broker is unreachable or rejects the request.
     pub async fn apply(&self, broker: &mut Connection) -> Result<ApplyOutcome, AdminError> {
+        let mut site = None;
         let existing = if self.is_job_queue {
-            let parts = job_queue::find(broker, &self.name, self.is_ordered_queue()).await?;
-            parts.map_err(AdminError::Refused)?.topic
+            let parts = job_queue::find_placed(broker, &self.name, self.is_ordered_queue()).await?;
+            site = Site::of(&parts);
+            parts.topic
         } else {
             broker.ask(topics::find(&self.name)).await?.map(|topic| topic.config)
         };
+        if let Some(outcome) = job_queue::elsewhere(site.as_ref()) {
+            return Ok(outcome);
+        }
         if existing.as_ref().is_some_and(|existing| self.matches(existing)) {
-            return Ok(ApplyOutcome { change: Change::Unchanged, is_paused: false });
+            return Ok(ApplyOutcome { change: Change::Unchanged, is_paused: false, site });
         }
         let kept = existing.clone().unwrap_or_default();
         let mut attributes = format!("+{MESSAGE_TYPE}={}", self.message_type);
@@ -104,7 +109,7 @@ impl TopicSettings {
         };
         broker.ask(topics::put(&wanted, attributes)).await?;
         let change = if existing.is_some() { Change::Changed } else { Change::Created };
-        Ok(ApplyOutcome { change, is_paused: false })
+        Ok(ApplyOutcome { change, is_paused: false, site })
     }
 
     /// Deletes the topic, if it exists, with its messages.

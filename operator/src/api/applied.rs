@@ -43,6 +43,9 @@ pub struct AppliedStatus {
     /// Number of brokers that match the resource.
     #[serde(default)]
     pub applied_brokers: i32,
+    /// The broker at which the job queue lives, and those that it is still leaving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// Ready, Progressing and Degraded.
     #[serde(default)]
     #[schemars(schema_with = "super::schema::conditions")]

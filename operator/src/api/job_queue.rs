@@ -1,4 +1,4 @@
-//! JobQueue: a job queue on all brokers of a Broker, and its workers.
+//! JobQueue: a job queue on the brokers of a Broker, and its workers.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::{CustomResource, KubeSchema};
@@ -12,7 +12,7 @@ use super::{
     BrokerRef, Condition, Duration, GroupDeletionPolicy, GroupWarning, HasConditions, Workload,
 };
 
-/// A job queue on every broker of the referenced Broker, and its workers.
+/// A job queue on one or all brokers of the referenced Broker, and its workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "waybill.dev",
@@ -23,7 +23,7 @@ use super::{
     namespaced,
     status = "JobQueueStatus",
     derive = "PartialEq",
-    doc = "A job queue on every broker of the referenced Broker, and its workers.",
+    doc = "A job queue on one or all brokers of the referenced Broker, and its workers.",
     validation = Rule::new("self.metadata.name.matches('^[a-z0-9-]{1,63}$')")
         .message("the name must have at most 63 characters and no dots: shorten it, and set spec.queueName"),
     printcolumn(name = "Waiting", type_ = "integer", json_path = ".status.waiting"),
@@ -38,7 +38,8 @@ use super::{
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Desired Pods", type_ = "integer", json_path = ".status.desiredReplicas", priority = 1),
     printcolumn(name = "Ready Pods", type_ = "integer", json_path = ".status.readyReplicas", priority = 1),
-    printcolumn(name = "Availability", type_ = "string", json_path = ".status.conditions[?(@.type=='WorkersAvailable')].reason", priority = 1)
+    printcolumn(name = "Availability", type_ = "string", json_path = ".status.conditions[?(@.type=='WorkersAvailable')].reason", priority = 1),
+    printcolumn(name = "Home", type_ = "string", json_path = ".status.home", priority = 1)
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.queueName) == has(oldSelf.queueName) && (!has(self.queueName) || self.queueName == oldSelf.queueName)")
@@ -60,6 +61,12 @@ pub struct JobQueueSpec {
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("ordered cannot be changed: create another JobQueue"))]
     pub ordered: bool,
+    /// Where the queue lives: the name of a broker, auto for the broker with the most room, or none
+    /// for all brokers. A change moves the jobs. Without it, a queue stays where it is, and a new
+    /// one follows the brokers' jobQueueHome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 127))]
+    pub home: Option<String>,
     /// Attempts after the first. Defaults to 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_000_000))]
@@ -156,6 +163,9 @@ pub struct JobQueueStatus {
     pub ready_replicas: Option<i32>,
     /// Whether the queue was paused on any broker when the operator last compared them.
     pub paused: bool,
+    /// The broker at which the queue lives, and those that it is still leaving.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// The reason for which most jobs wait, such as `slots` or `no_consumer`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_reason: Option<String>,

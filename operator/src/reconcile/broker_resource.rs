@@ -13,12 +13,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
+use waybill_protocol::internal::job_queue::Placement;
 
 use super::broker::hosted_logs;
 use super::pause::is_paused;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, KindContext, broker_tls, finalizer};
-use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Change, Connection, DeleteOutcome};
+use crate::admin::{
+    AdminError, ApplyOutcome, BrokerConnector, Change, Connection, DeleteOutcome, Site,
+};
 use crate::api::{
     AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, HasConditions, Reason,
 };
@@ -144,6 +147,8 @@ struct ResourceOutcome {
     is_paused: bool,
     /// Whether a pause by a command or the console was ended.
     has_resumed: bool,
+    /// The home of the job queue, in words.
+    home: Option<String>,
 }
 
 impl ResourceOutcome {
@@ -156,6 +161,7 @@ impl ResourceOutcome {
             changes: Vec::new(),
             is_paused: false,
             has_resumed: false,
+            home: None,
         }
     }
 }
@@ -192,7 +198,48 @@ async fn converge<K: BrokerResource>(
     };
     // A draining broker may already be gone, so its failures are ignored.
     results.retain(|(address, result)| result.is_ok() || !leaving(address));
-    Ok(combine_results(K::NOUN, &results))
+    let sites = results.iter().filter_map(|(_, result)| site_of(result));
+    let Some(placement) = Placement::newest(sites.map(|site| site.placement.clone())) else {
+        return Ok(combine_results(K::NOUN, &results));
+    };
+    Ok(combine_at_home(K::NOUN, results, &placement))
+}
+
+fn site_of(result: &Result<ApplyOutcome, AdminError>) -> Option<&Site> {
+    result.as_ref().ok()?.site.as_ref()
+}
+
+/// Like [`combine_results`], for a job queue with a home. A broker without a part does not count.
+fn combine_at_home(
+    what: &str,
+    mut results: Vec<(&str, Result<ApplyOutcome, AdminError>)>,
+    placement: &Placement,
+) -> ResourceOutcome {
+    let has_responded = |name: &String| {
+        results.iter().any(|(_, result)| site_of(result).is_some_and(|site| site.broker == *name))
+    };
+    let are_all = placement.brokers().all(has_responded);
+    results.retain(|(_, result)| match result {
+        Ok(outcome) => outcome.site.as_ref().is_some_and(|site| !site.is_elsewhere),
+        Err(_) => !are_all,
+    });
+    let home = placement.describe().unwrap_or_default();
+    let mut combined = combine_results(what, &results);
+    if combined.outcome.reason == Reason::Applied {
+        combined.outcome = if are_all {
+            Outcome {
+                reason: Reason::Applied,
+                message: format!("the {what} has its home at {home}"),
+            }
+        } else {
+            let message = format!(
+                "the {what} has its home at {home}, but the Broker has no such broker now; if it \
+                 is gone for good, run `waybill queue move`"
+            );
+            Outcome { reason: Reason::BrokerUnreachable, message }
+        };
+    }
+    ResourceOutcome { home: Some(home), ..combined }
 }
 
 /// Runs `ask` on every broker with bounded concurrency. Returns results in the order of
@@ -239,7 +286,7 @@ fn combine_results(
     let is_paused = results.iter().any(|(_, result)| result.as_ref().is_ok_and(|it| it.is_paused));
     let has_resumed = results.iter().flat_map(|it| &it.1).any(|it| it.change == Change::Resumed);
     let outcome = Outcome { reason, message };
-    ResourceOutcome { outcome, brokers, applied, changes, is_paused, has_resumed }
+    ResourceOutcome { outcome, brokers, applied, changes, is_paused, has_resumed, home: None }
 }
 
 /// Lists the first few items and counts the rest.
@@ -326,6 +373,7 @@ async fn update_status<K: BrokerResource>(
         name: name.to_owned(),
         brokers: count(result.brokers),
         applied_brokers: count(result.applied),
+        home: result.home.clone(),
         conditions: status::conditions_with(
             old,
             &result.outcome,

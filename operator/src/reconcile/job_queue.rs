@@ -51,7 +51,12 @@ pub async fn reconcile_job_queue(
     if deletes {
         finalizer::set(&api, queue, true).await?;
     }
-    let (mut outcome, live) = converge(queue, context).await?;
+    let (mut outcome, live) = match super::homes::apply(queue, context).await? {
+        None => converge(queue, context).await?,
+        // New parts would create the queue where the spec does not want it.
+        Some(problem) if !has_part(queue, context).await? => (problem, Vec::new()),
+        Some(problem) => (problem, converge(queue, context).await?.1),
+    };
     if outcome.reason == Reason::Applied {
         outcome = super::schedules::apply(queue, context).await?.unwrap_or(outcome);
     }
@@ -72,6 +77,12 @@ pub async fn reconcile_job_queue(
 pub fn on_job_queue_error(queue: Arc<JobQueue>, error: &ApiError, context: Arc<Context>) -> Action {
     warn!(kind = "JobQueue", resource = key(&*queue), %error, "reconciliation failed, retrying");
     after_api_error(error, context.intervals)
+}
+
+async fn has_part(queue: &JobQueue, context: &Context) -> Result<bool, ApiError> {
+    let api: Api<Topic> =
+        Api::namespaced(context.client.clone(), &queue.namespace().unwrap_or_default());
+    Ok(api.get_opt(&queue.name_any()).await.map_err(while_doing("read an object"))?.is_some())
 }
 
 async fn pass_on_pause(queue: &JobQueue, context: &Context) -> Result<(), ApiError> {
@@ -111,10 +122,12 @@ async fn converge(queue: &JobQueue, context: &Context) -> Result<(Outcome, Vec<V
 /// Returns the state of the part that is worse off.
 fn combine(live: &[Value]) -> Outcome {
     let problems = live.iter().filter_map(problem);
-    problems.min_by_key(|it| !it.reason.holds(ConditionType::Degraded)).unwrap_or_else(|| Outcome {
-        reason: Reason::Applied,
-        message: "the job queue is on all brokers".to_owned(),
-    })
+    let message = match live.iter().find_map(|part| part["status"]["home"].as_str()) {
+        Some(home) => format!("the job queue has its home at {home}"),
+        None => "the job queue is on all brokers".to_owned(),
+    };
+    let worst = problems.min_by_key(|it| !it.reason.holds(ConditionType::Degraded));
+    worst.unwrap_or(Outcome { reason: Reason::Applied, message })
 }
 
 /// Returns why a part is not ready.
@@ -163,6 +176,7 @@ async fn update_status(
             failed: group.counts.dead_letters,
             workers: group.counts.members,
             paused: group.paused,
+            home: group.applied.home.clone(),
             wait_reason: group.wait_reason,
             warnings: group.warnings,
             ..now

@@ -12,6 +12,7 @@ mod group_counts;
 mod group_leases;
 mod group_warnings;
 mod handler;
+mod homes;
 mod job_queue;
 mod objects;
 mod obstacles;

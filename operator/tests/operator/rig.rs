@@ -54,6 +54,14 @@ impl TestBroker {
     }
 
     pub(crate) async fn with(name: &str, adjust: impl FnOnce(&mut BrokerConfig)) -> Self {
+        Self::listening(TcpListener::bind("127.0.0.1:0").await.expect("a port"), name, adjust)
+    }
+
+    pub(crate) fn listening(
+        listener: TcpListener,
+        name: &str,
+        adjust: impl FnOnce(&mut BrokerConfig),
+    ) -> Self {
         let dir =
             tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let mut config = BrokerConfig {
@@ -65,7 +73,6 @@ impl TestBroker {
         };
         adjust(&mut config);
         let broker = Broker::open(config).expect("a broker");
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let stop = CancellationToken::new();
         let (serving, stopping) = (broker.clone(), stop.clone());

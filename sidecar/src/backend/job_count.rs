@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use futures::future::join_all;
 use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::internal::pools::{PoolAnswer, PoolMembers};
 use waybill_protocol::remoting::{
     Command, FOR_SCALER, JsonBody as _,
@@ -55,16 +56,30 @@ struct BrokerCount {
 }
 
 impl MessageService {
-    /// Asks every broker for a group's counts. Unlike a lookup of its settings, this creates no
-    /// group.
+    /// Asks every broker that may have a group for its counts. Unlike a lookup of its settings,
+    /// this creates no group.
     ///
     /// # Errors
     /// No broker has counted: `GroupNotFound`, `NotSupported` with Apache's, or a retryable error.
     pub(crate) async fn count_jobs(&self, group: &str) -> Result<JobCount, BackendError> {
-        let cluster = self.inner.routes.cluster().await?;
-        let names = cluster.brokers.iter().map(|broker| broker.broker_name.as_str());
-        let answers = join_all(names.map(|broker| self.count_at(broker, group))).await;
-        let mut count = JobCount { incomplete: cluster.silent.clone(), ..JobCount::default() };
+        let version = || self.inner.routes.known_home(group).map(|route| route.version());
+        let before = version();
+        let count = self.count_at_known_brokers(group).await;
+        if version() == before { count } else { self.count_at_known_brokers(group).await }
+    }
+
+    async fn count_at_known_brokers(&self, group: &str) -> Result<JobCount, BackendError> {
+        let mut count = JobCount::default();
+        let route = self.inner.routes.known_home(group);
+        let names: Vec<String> = match route.as_ref().and_then(|route| route.home()) {
+            Some(placement) => placement.brokers().cloned().collect(),
+            None => {
+                let cluster = self.inner.routes.cluster().await?;
+                count.incomplete.clone_from(&cluster.silent);
+                cluster.brokers.iter().map(|broker| broker.broker_name.clone()).collect()
+            }
+        };
+        let answers = join_all(names.iter().map(|broker| self.count_at(broker, group))).await;
         let mut backlogs = Vec::new();
         for answer in answers {
             match answer {
@@ -121,6 +136,11 @@ impl MessageService {
         let answer = self.call(broker, "", request, timeout).await.map_err(|no_response| {
             BackendError::Unavailable(format!("{broker}: {}", no_response.error))
         })?;
+        if Placement::version_in(&answer).is_some() {
+            // The route says which brokers to ask from now on.
+            self.inner.routes.note_placement(group, &answer);
+            let _unknown = self.route(group).await;
+        }
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject { topic: "", group, by_handle: false }));
         }

@@ -1,9 +1,9 @@
-//! Finds and creates the parts of a job queue on all brokers.
+//! Finds and creates the parts of a job queue on its brokers.
 
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::job_queue::{
-    Definition, Parts, QueueRequest, is_queue_group, is_queue_topic,
+    Definition, Parts, Placement, QueueRequest, is_queue_group, is_queue_topic,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -21,21 +21,72 @@ pub(crate) struct QueueSurvey {
     pub(crate) silent: Option<BackendError>,
 }
 
+impl QueueSurvey {
+    fn placement(&self) -> Option<Placement> {
+        Placement::newest(self.parts.iter().filter_map(|parts| parts.placement.clone()))
+    }
+
+    /// Leaves out the brokers that have no part in a queue with a home, even silent ones.
+    fn narrow(self, name: &str) -> Result<Self, BackendError> {
+        let Some(placement) = self.placement() else { return Ok(self) };
+        let Some(home) = &placement.home else { return Ok(self) };
+        let mut found = Vec::from_iter(self.brokers.into_iter().zip(self.parts));
+        found.retain(|(broker, _)| placement.includes(broker));
+        // The settings of the home count.
+        found.sort_by_key(|(broker, _)| broker != home);
+        let (brokers, mut parts): (Vec<String>, Vec<Parts>) = found.into_iter().unzip();
+        let silent = placement.brokers().find(|broker| !brokers.contains(broker)).map(|broker| {
+            BackendError::Unavailable(format!("{broker} has {name}, and does not respond"))
+        });
+        if let Some(error) = &silent
+            && !parts.iter().any(Parts::exists)
+        {
+            return Err(error.clone());
+        }
+        for part in &mut parts {
+            part.placement = Some(placement.clone());
+        }
+        Ok(Self { brokers, parts, silent })
+    }
+}
+
 impl MessageService {
-    /// Asks all brokers, past the caches.
+    /// Asks all brokers that may have the queue, past the caches.
     pub(crate) async fn survey_queue(&self, name: &str) -> Result<QueueSurvey, BackendError> {
-        let cluster = self.inner.routes.cluster().await?;
+        let routes = &self.inner.routes;
+        if let Some(route) = routes.known_home(name)
+            && let Ok(survey) = self.survey_brokers(name, route.broker_names(), None).await
+            && survey.placement() == route.placement
+        {
+            return survey.narrow(name);
+        }
+        let cluster = routes.cluster().await?;
+        let all = cluster.brokers.iter().map(|broker| broker.broker_name.clone()).collect();
+        let survey = self.survey_brokers(name, all, cluster.silent.clone()).await?;
+        if let Some(placement) = survey.placement() {
+            routes.forget_unless(name, |route| route.version() >= placement.version);
+        }
+        survey.narrow(name)
+    }
+
+    async fn survey_brokers(
+        &self,
+        name: &str,
+        asked: Vec<String>,
+        mut silent: Option<BackendError>,
+    ) -> Result<QueueSurvey, BackendError> {
         let request = QueueRequest::Find(name.to_owned());
         let mut calls = Vec::new();
-        for broker in &cluster.brokers {
-            calls.push(self.queue_request(&broker.broker_name, name, &request));
+        for broker in &asked {
+            calls.push(self.queue_request(broker, name, &request));
         }
         let results = join_all(calls).await;
-        let (mut brokers, mut parts, mut silent) = (Vec::new(), Vec::new(), cluster.silent.clone());
-        for (broker, result) in cluster.brokers.iter().zip(results) {
+        let mut brokers = Vec::new();
+        let mut parts = Vec::new();
+        for (broker, result) in asked.iter().zip(results) {
             match result {
                 Ok(found) => {
-                    brokers.push(broker.broker_name.clone());
+                    brokers.push(broker.clone());
                     parts.push(found);
                 }
                 Err(error) if error.is_retryable() => silent = Some(error),

@@ -39,7 +39,12 @@ impl MessageService {
         topic: &str,
     ) -> Result<Counted, BackendError> {
         let brokers = self.topic_brokers(group, topic).await?;
-        brokers.jobs().counts().await.map_err(|error| brokers.error(error))
+        let mut counted = brokers.jobs().counts().await;
+        if brokers.have_changed() {
+            let brokers = self.topic_brokers(group, topic).await?;
+            counted = brokers.jobs().counts().await;
+        }
+        counted.map_err(|error| brokers.error(error))
     }
 
     /// Asks one broker for many jobs. It waits for the first end among those that it has.
@@ -95,7 +100,22 @@ impl TopicBrokers<'_> {
         wait: Duration,
     ) -> Result<Statuses, BackendError> {
         self.check(broker)?;
-        self.service.statuses_at(broker, self.subject, query, wait).await
+        let statuses = self.service.statuses_at(broker, self.subject, query, wait).await?;
+        self.check_placement()?;
+        Ok(statuses)
+    }
+
+    /// Returns whether a response has shown that these are no longer the topic's brokers.
+    pub(crate) fn have_changed(&self) -> bool {
+        self.service.inner.routes.has_moved(self.subject.topic, &self.route)
+    }
+
+    fn check_placement(&self) -> Result<(), BackendError> {
+        if self.have_changed() {
+            let reason = format!("the job queue {} has just moved; retry", self.subject.topic);
+            return Err(BackendError::Unavailable(reason));
+        }
+        Ok(())
     }
 
     fn check(&self, name: &str) -> Result<(), BackendError> {
@@ -122,7 +142,12 @@ impl Brokers for TopicBrokers<'_> {
             self.check(name).map_err(|error| error.to_string())?;
             let (request, timeout) = (Step::Relayed.mark(request), self.service.request_timeout());
             let answer = self.service.call(name, self.subject.topic, request, timeout).await;
-            answer.map_err(|silent| silent.error.to_string())
+            let answer = answer.map_err(|silent| silent.error.to_string())?;
+            // A former broker of the queue would deny all its jobs.
+            if answer.code != response::SUCCESS {
+                self.check_placement().map_err(|error| error.to_string())?;
+            }
+            Ok(answer)
         })
     }
 }

@@ -16,6 +16,7 @@ use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
 
 use super::error::{BackendError, Subject, from_response, unreadable};
+use super::routes::TopicRoute;
 use super::service::MessageService;
 
 /// Names a job on any broker.
@@ -136,6 +137,15 @@ impl MessageService {
     /// Asks all brokers of the topic, because an id names none.
     pub(crate) async fn find_jobs(&self, query: JobQuery<'_>) -> Result<FoundJobs, BackendError> {
         let route = self.route(query.topic).await?;
+        let found = self.find_along(&route, query).await;
+        if !self.inner.routes.has_moved(query.topic, &route) {
+            return Ok(found);
+        }
+        let route = self.route(query.topic).await?;
+        Ok(self.find_along(&route, query).await)
+    }
+
+    async fn find_along(&self, route: &TopicRoute, query: JobQuery<'_>) -> FoundJobs {
         let mut calls = Vec::new();
         for broker in &route.brokers {
             calls.push(self.job_at(&broker.broker_name, query, Duration::ZERO));
@@ -160,7 +170,7 @@ impl MessageService {
                 || status.offset.is_some()
                 || Some(status.stored_at) >= dropped_ms
         });
-        Ok(found)
+        found
     }
 
     /// Asks one broker, which waits for the end of a job that it has.

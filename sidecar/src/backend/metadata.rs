@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::group_settings::RESULTS;
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::remoting::{
     Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides,
     JsonBody, SubscriptionGroupConfig, TopicConfig,
@@ -185,7 +186,7 @@ impl MessageService {
     ) -> Result<SubscriptionGroupConfig, BackendError> {
         let by_topic = match topic {
             Some(topic) => self.route(topic).await.ok(),
-            None => None,
+            None => self.inner.routes.known_home(group),
         };
         let brokers = match by_topic {
             Some(route) => route.broker_names(),
@@ -215,7 +216,18 @@ impl MessageService {
                 Ok(answer) if answer.code == response::SUCCESS => {
                     return B::from_json(&answer.body).map_err(unreadable);
                 }
-                Ok(answer) => refusal = Some(from_response(&answer, subject)),
+                Ok(answer) => {
+                    refusal = Some(from_response(&answer, subject));
+                    // Only its home has a job queue's topic and group, and any broker names that.
+                    let home = Placement::of(&answer).and_then(|placement| placement.home);
+                    if let Some(home) = home.filter(|home| home != broker) {
+                        let answer = self.call(&home, topic, request.clone(), LOOKUP).await?;
+                        if answer.code != response::SUCCESS {
+                            return Err(from_response(&answer, subject));
+                        }
+                        return B::from_json(&answer.body).map_err(unreadable);
+                    }
+                }
                 Err(no_response) => failure = Some(no_response.error),
             }
         }

@@ -197,6 +197,7 @@ impl MessageService {
             Ok(answer) => {
                 self.inner.metrics.count(code, Outcome::of(answer.code));
                 self.inner.features.record_response(broker, &address, answer.language);
+                routes.note_placement(topic, &answer);
                 Ok(answer)
             }
             Err(error) => {

@@ -12,7 +12,7 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::routes::{Operation, decode};
 use super::wire::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference, UpdatedQueue};
-use crate::messaging::job_queues::{OpenQueue, QueueError};
+use crate::messaging::job_queues::{DescribedQueue, OpenQueue, QueueError};
 
 /// With the value `true`, a send or receive is for a job queue, and never creates a plain topic.
 const REQUIRED: HeaderName = HeaderName::from_static("waybill-queue");
@@ -73,11 +73,15 @@ pub(super) async fn update(call: &Call<'_>) -> Reply {
 pub(super) async fn describe(call: &Call<'_>) -> Reply {
     let name = name(call)?;
     let found = call.core.describe_queue(&call.caller(), &name).await;
-    let (queue, counted) = found.map_err(|error| failure(error, &name, &Settings::default()))?;
+    let DescribedQueue { group, placement, counted } =
+        found.map_err(|error| failure(error, &name, &Settings::default()))?;
+    let placement = placement.unwrap_or_default();
     Ok(json(&Queue {
         name: decode(call.target.topic)?.into_owned(),
-        paused: !queue.group.consume_enable,
-        settings: QueueSettings(Settings::of(&queue.group)),
+        paused: !group.consume_enable,
+        settings: QueueSettings(Settings::of(&group)),
+        home: placement.home,
+        moving_from: unless_empty(placement.leaving.into_iter().collect()),
         counts: counted.counts.into(),
         approximate: counted.approximate.then_some(true),
         unavailable: unless_empty(counted.unavailable.into_iter().map(Into::into).collect()),

@@ -2,7 +2,8 @@
 
 use waybill_admin::jobs::Counted;
 use waybill_protocol::internal::job_queue::{
-    CodeError, CodeRecord, Definition, Intent, Parts, QueueRequest, Settings, stated_by_code,
+    CodeError, CodeRecord, Definition, Intent, Parts, Placement, QueueRequest, Settings,
+    stated_by_code,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
@@ -57,8 +58,15 @@ pub(crate) struct OpenQueue {
     pub(crate) warnings: Vec<String>,
 }
 
+/// A job queue with the number of its jobs.
+pub(crate) struct DescribedQueue {
+    pub(crate) group: SubscriptionGroupConfig,
+    pub(crate) placement: Option<Placement>,
+    pub(crate) counted: Counted,
+}
+
 impl Messaging {
-    /// Gives every broker that responds the job queue, with `settings` if none has it.
+    /// Gives its brokers that respond the job queue, with `settings` if none has it.
     ///
     /// Only a new queue and its first settings need all permissions: a copy takes nothing
     /// from its caller.
@@ -72,7 +80,7 @@ impl Messaging {
         self.access
             .authorize(&caller.identity, [permissions::seeing(name)])
             .map_err(Problem::from)?;
-        let (survey, joined) = self.find_queue(name).await?;
+        let (mut survey, joined) = self.find_queue(name).await?;
         let is_new = joined.definition().is_none();
         if is_new {
             if !joined.may_create {
@@ -86,14 +94,23 @@ impl Messaging {
         // A part that exists alone may be the first of a JobQueue's.
         let is_by_code = joined.topic.is_none() && joined.group.is_none();
         let takes_settings = joined.takes_settings;
+        let awaits_home = joined.awaits_home();
         let mut definition = joined.completed(name, settings).map_err(QueueError::Invalid)?;
         if is_by_code {
             CodeRecord::begin(&mut definition.group, !settings.is_empty());
+        }
+        if awaits_home {
+            self.place_queue(&survey, &definition).await?;
+            (survey, _) = self.find_queue(name).await?;
         }
         let mut complete = Vec::new();
         let mut failure = None;
         for (broker, parts) in survey.brokers.iter().zip(&survey.parts) {
             if parts.definition().is_none() {
+                // A broker that the queue is leaving does not create it again.
+                if parts.home().is_some_and(|placement| !placement.is_served_by(broker)) {
+                    continue;
+                }
                 let request = QueueRequest::Complete(Box::new(definition.clone()));
                 match self.messages.queue_request(broker, name, &request).await {
                     // Of concurrent callers, all go on with the settings that won at this broker.
@@ -130,6 +147,19 @@ impl Messaging {
         let definition = complete.into_iter().next().map_or(definition, |(_, first)| first);
         self.messages.refresh_queue(&definition, brokers);
         Ok(OpenQueue { group: definition.group, is_new, has_stated, warnings })
+    }
+
+    /// Lets one broker choose the home of a new queue, and create it there.
+    async fn place_queue(
+        &self,
+        survey: &QueueSurvey,
+        definition: &Definition,
+    ) -> Result<(), BackendError> {
+        let mut brokers = survey.brokers.iter().zip(&survey.parts);
+        // Concurrent callers choose the same broker, whose proposals do not compete.
+        let Some((broker, _)) = brokers.find(|(_, parts)| parts.gives_homes) else { return Ok(()) };
+        let request = QueueRequest::Complete(Box::new(definition.clone()));
+        self.messages.queue_request(broker, &definition.group.group_name, &request).await.map(drop)
     }
 
     /// Gives the brokers at which no code has stated settings those of another, or else `first`.
@@ -210,13 +240,14 @@ impl Messaging {
         &self,
         caller: &Caller,
         name: &str,
-    ) -> Result<(Definition, Counted), QueueError> {
+    ) -> Result<DescribedQueue, QueueError> {
         let _permit = caller.admit_call()?;
         let needs = Operation::ReadJobs.needs(name, name);
         self.access.authorize(&caller.identity, needs).map_err(Problem::from)?;
         let (survey, joined) = self.find_queue(name).await?;
         let definition = joined.definition().ok_or_else(|| missing(survey))?;
-        Ok((definition, self.messages.job_counts(name, name).await?))
+        let counted = self.messages.job_counts(name, name).await?;
+        Ok(DescribedQueue { group: definition.group, placement: joined.placement, counted })
     }
 
     /// Fails with `TopicNotFound` unless the name is that of a job queue.

@@ -28,7 +28,12 @@ impl Messaging {
         let _permit = self.admit_to_jobs(caller, of, Operation::ReadJobs)?;
         let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
         let filter = &self.filter_of(caller, of, filter);
-        brokers.jobs().list(filter, max, cursor).await.map_err(|error| brokers.error(error).into())
+        let mut listed = brokers.jobs().list(filter, max, cursor).await;
+        if brokers.have_changed() {
+            let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+            listed = brokers.jobs().list(filter, max, cursor).await;
+        }
+        listed.map_err(|error| brokers.error(error).into())
     }
 
     pub(crate) async fn change_jobs(
@@ -42,7 +47,17 @@ impl Messaging {
         let _permit = self.admit_to_jobs(caller, of, action.into())?;
         let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
         let filter = &self.filter_of(caller, of, filter);
-        let changed = brokers.jobs().change(action, filter, cursor).await;
+        let mut changed = brokers.jobs().change(action, filter, cursor).await;
+        if brokers.have_changed() {
+            let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+            let earlier = changed.map(|earlier| earlier.total).unwrap_or_default();
+            changed = brokers.jobs().change(action, filter, cursor).await;
+            if let Ok(changed) = &mut changed
+                && !filter.selection.dry_run
+            {
+                changed.total.add(&earlier);
+            }
+        }
         changed.map_err(|error| brokers.error(error).into())
     }
 

@@ -123,7 +123,7 @@ impl Messaging {
         }
     }
 
-    /// Waits at all brokers until one has an end, and then asks the others without a wait.
+    /// Asks the topic's brokers, and once more if they turn out to be others by now.
     async fn ask_all(
         &self,
         of: Subscription<'_>,
@@ -131,12 +131,27 @@ impl Messaging {
         wait: Duration,
     ) -> Result<Findings, BackendError> {
         let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+        let found = self.ask_each(&brokers, query, wait).await;
+        if !brokers.have_changed() {
+            return found;
+        }
+        let brokers = self.messages.topic_brokers(of.group, of.topic).await?;
+        self.ask_each(&brokers, query, Duration::ZERO).await
+    }
+
+    /// Waits at all brokers until one has an end, and then asks the others without a wait.
+    async fn ask_each(
+        &self,
+        brokers: &TopicBrokers<'_>,
+        query: &StatusesQuery,
+        wait: Duration,
+    ) -> Result<Findings, BackendError> {
         let names = brokers.names();
-        let first = self.stop.run_until_cancelled(race(&brokers, &names, query, wait)).await;
-        let found = complete(&brokers, &names, query, first.unwrap_or_default()).await?;
+        let first = self.stop.run_until_cancelled(race(brokers, &names, query, wait)).await;
+        let found = complete(brokers, &names, query, first.unwrap_or_default()).await?;
         if found.may_have_moved && names.len() > 1 {
             // A transfer between the answers of two brokers hides the job from both.
-            let later = complete(&brokers, &names, query, Vec::new()).await?;
+            let later = complete(brokers, &names, query, Vec::new()).await?;
             return Ok(found.updated(later));
         }
         Ok(found)

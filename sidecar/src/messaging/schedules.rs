@@ -43,7 +43,13 @@ impl Messaging {
         let _permit = caller.admit_call()?;
         self.messages.require_queue(queue).await?;
         let brokers = self.messages.topic_brokers(queue, queue).await?;
-        schedules::ask(&brokers, queue, request).await.map_err(|error| match error {
+        let mut answer = schedules::ask(&brokers, queue, request).await;
+        // A broker that the queue has left has done nothing.
+        if matches!(answer, Err(ScheduleError::Unavailable(_))) && brokers.have_changed() {
+            let brokers = self.messages.topic_brokers(queue, queue).await?;
+            answer = schedules::ask(&brokers, queue, request).await;
+        }
+        answer.map_err(|error| match error {
             ScheduleError::Refused(kind, text) => ScheduleProblem::Refused(kind, text),
             ScheduleError::NoQueue => BackendError::TopicNotFound(queue.to_owned()).into(),
             ScheduleError::Broker(error) => brokers.error(JobsError::Broker(error)).into(),

@@ -25,6 +25,7 @@ fn kind_of(command: &Command) -> CommandKind {
             | Queue::Update(_)
             | Queue::Pause(_)
             | Queue::Resume(_)
+            | Queue::Move(_)
             | Queue::Delete(_) => Action,
             Queue::List(_) | Queue::Describe(_) => Other,
         },

@@ -84,6 +84,7 @@ impl Appender {
                 return Err(BrokerError::TopicNotFound(send.topic));
             }
             check_queue(&now, queue)?;
+            self.state.check_placement(&now)?;
             let first = *next;
             let mut batch = Batch::for_payloads(encoded.len(), bytes);
             if is_parent {
@@ -161,6 +162,7 @@ impl Appender {
                 send.topic
             )));
         }
+        self.state.check_placement(&topic)?;
         let mut reservation = None;
         if self.may_refuse(&topic) {
             reservation = Box::pin(self.reserve(&topic, send)).await?;

@@ -101,7 +101,7 @@ impl Manager {
     }
 
     /// Returns the counters of all queues of a topic.
-    fn counters_of(&self, topic: &TopicInfo) -> Vec<Arc<Mutex<u64>>> {
+    pub(super) fn counters_of(&self, topic: &TopicInfo) -> Vec<Arc<Mutex<u64>>> {
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         self.state
             .topic_queues(topic.id)

@@ -25,6 +25,8 @@ impl Manager {
                 && config.auto_create_subscription_group
                 && (topics_max == 0 || catalog.topic_count() < topics_max),
             takes_settings: true,
+            broker: config.broker_name.clone(),
+            placement: catalog.homes.placement(name),
             ..Parts::default()
         }
     }
@@ -76,7 +78,8 @@ impl Manager {
         self.put_topic(name, fit).await.map(drop)
     }
 
-    /// Durably creates the missing parts, unless the name has a plain topic or group.
+    /// Durably creates the missing parts, unless the name has a plain topic or group, or its home
+    /// is another broker.
     ///
     /// # Errors
     /// The definition is invalid, or the store rejects writes.
@@ -84,7 +87,8 @@ impl Manager {
         let Definition { mut topic, group } = wanted;
         let name = group.group_name.clone();
         check_name(&name).map_err(BrokerError::InvalidParameter)?;
-        if self.job_queue_parts(&name).check("").is_err() {
+        if self.job_queue_parts(&name).check("").is_err() || self.state.other_home(&name).is_some()
+        {
             return Ok(());
         }
         topic.topic_name.clone_from(&name);

@@ -6,7 +6,7 @@
 //! - `reset`, `lite_reset`, `cancel`: a group's position, and single jobs
 //! - `redrive`, `dismiss`, `stranded`: dead letters, and retries that nobody reads
 //! - `joins`: jobs that wait for their children
-//! - `transfer`: the messages of a draining broker
+//! - `transfer`, `homes`: the messages of a draining broker, or of a queue that has another home
 //! - `check`: judges a change without making it
 
 pub(crate) mod cancel;
@@ -14,6 +14,7 @@ mod cancel_many;
 mod check;
 mod delete;
 mod dismiss;
+mod homes;
 mod job_queues;
 pub(crate) mod joins;
 pub(crate) mod lite_reset;

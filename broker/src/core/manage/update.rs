@@ -45,6 +45,9 @@ impl Manager {
             let slots = lock_all(&group_topics);
             let mut writer = self.state.catalog.writer();
             let old = self.state.catalog.topic(name);
+            if old.is_none() {
+                self.state.check_home(name)?;
+            }
             let wanted = make(old.as_ref().map(|old| &old.config))?;
             self.check_reserved(old.as_ref().map(|old| &old.config), &wanted)?;
             let change = old
@@ -151,6 +154,9 @@ impl Manager {
             let mut batch = Batch::new();
             let mut writer = self.state.catalog.writer();
             let old = self.state.catalog.group(name);
+            if old.is_none() {
+                self.state.check_home(name)?;
+            }
             let wanted = make(old.as_ref().map(|old| &old.config))?;
             self.check_rebinding(old.as_deref(), &wanted)?;
             self.settle.check_results(&wanted)?;

@@ -60,11 +60,17 @@ impl Receiver {
             Err(ReadBan::Broker)
         } else if group.is_some_and(|group| !group.config.consume_enable) {
             Err(ReadBan::Group)
-        } else if topic.is_some_and(|topic| topic.config.perm & perm::READ == 0) {
+        } else if topic.is_some_and(|topic| self.is_closed(topic)) {
             Err(ReadBan::Topic)
         } else {
             Ok(())
         }
+    }
+
+    /// A queue that is moving away delivers nothing here, which keeps its order and ends the move.
+    fn is_closed(&self, topic: &TopicInfo) -> bool {
+        topic.config.perm & perm::READ == 0
+            || self.state.other_home(&topic.config.topic_name).is_some()
     }
 
     /// Returns the facts about a group that may read a topic.

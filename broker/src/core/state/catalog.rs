@@ -20,6 +20,7 @@ pub use super::validate::QUEUES_MAX;
 use crate::core::ends::keeps_results;
 pub use waybill_protocol::topic::MESSAGE_TYPE;
 
+use super::homes::Homes;
 use super::validate;
 use crate::error::BrokerError;
 use crate::rows;
@@ -46,6 +47,8 @@ pub struct Catalog {
     groups: RwLock<BTreeMap<String, Arc<GroupInfo>>>,
     /// Job queues that were deleted since the start, the latest first.
     deleted_queues: Mutex<VecDeque<String>>,
+    /// Where job queues live, including those of other brokers.
+    pub(crate) homes: Homes,
     writer: Mutex<u32>,
 }
 
@@ -65,6 +68,7 @@ impl Catalog {
             topic_names: RwLock::default(),
             groups: RwLock::default(),
             deleted_queues: Mutex::default(),
+            homes: Homes::default(),
             writer: Mutex::new(1),
         }
     }
@@ -92,6 +96,7 @@ impl Catalog {
             catalog.groups.write().insert(info.config.group_name.clone(), Arc::new(info));
         }
         *catalog.writer.lock() = next_id;
+        catalog.homes.load(store)?;
         Ok(catalog)
     }
 
@@ -129,7 +134,11 @@ impl Catalog {
     /// Returns whether a name is that of a job queue, so that no first use may create it.
     ///
     /// Half a queue counts, and so does a deleted one, whose senders and workers may still run.
+    /// So does one with a home, wherever that is.
     pub(in crate::core) fn is_job_queue(&self, name: &str) -> bool {
+        if self.homes.has_home(name) {
+            return true;
+        }
         match (self.topic(name), self.group(name)) {
             (None, None) => self.deleted_queues.lock().iter().any(|deleted| deleted == name),
             (topic, group) => {

@@ -3,6 +3,7 @@
 //! It may use only `ends`, `workers` and `ledger`. It stores no message, and changes no lease.
 //!
 //! - `catalog`, `attributes`, `validate`: the settings of topics and groups
+//! - `homes`: the brokers at which job queues live
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
@@ -32,6 +33,7 @@ pub(crate) mod group_copies;
 pub(crate) mod group_topic;
 mod health;
 pub(crate) mod holders;
+pub(crate) mod homes;
 mod implicit;
 pub(crate) mod job_message;
 pub(crate) mod job_stats;

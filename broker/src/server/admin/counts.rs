@@ -66,6 +66,7 @@ pub(crate) fn drain_report(broker: &Broker, command: &Command) -> Command {
     let inspect = &broker.core().inspect;
     let mut left = inspect.drain_report();
     broker.core().schedules.add_to(&mut left);
+    crate::server::homes::add_to(broker, &mut left);
     if command.ext.get("transfers") == Some("true") {
         inspect.add_read_results(&mut left);
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use waybill_ops::access::Operation;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::remoting::{
     Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
     JsonBody, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
@@ -14,10 +15,17 @@ use crate::Broker;
 use crate::core::state::create::new_group_attributes;
 use crate::error::BrokerError;
 use crate::server::access::visibility;
-use crate::server::{HandlerResult, bounded_body, job_queues, ok, ok_json};
+use crate::server::{HandlerResult, bounded_body, homes, job_queues, ok, ok_json};
 
 pub(crate) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let config: SubscriptionGroupConfig = command.json()?;
+    // A tool that changes a job queue on every broker also brings it to those that have no part.
+    if broker.core().state.other_home(&config.group_name).is_some()
+        && broker.core().state.catalog().group(&config.group_name).is_none()
+        && is_queue_group(&apply_entry(None, &config).attributes)
+    {
+        return Ok(ok());
+    }
     broker.core().manage.put_group(&config.group_name, |old| Ok(apply_entry(old, &config))).await?;
     Ok(ok())
 }
@@ -70,6 +78,7 @@ fn apply_entry(
 pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteSubscriptionGroupRequestHeader = command.header()?;
     broker.core().manage.delete_group(&header.group_name).await?;
+    homes::release_if_deleted(broker, &header.group_name).await;
     Ok(ok())
 }
 

@@ -17,7 +17,7 @@ use crate::core::state::catalog::apply_attributes;
 use crate::error::BrokerError;
 use crate::server::access::visibility;
 use crate::server::{
-    HandlerResult, bounded_body, is_from_rocketmq, ok, ok_json, required_field, route,
+    HandlerResult, bounded_body, homes, is_from_rocketmq, ok, ok_json, required_field, route,
 };
 
 /// The topics or groups of a list that share one write to disk.
@@ -90,6 +90,7 @@ pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult 
         Some(true) => broker.core().manage.delete_empty_topic(&header.topic).await?,
         _whatever_it_has => broker.core().manage.delete_topic(&header.topic).await?,
     }
+    homes::release_if_deleted(broker, &header.topic).await;
     Ok(ok())
 }
 

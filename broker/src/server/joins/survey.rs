@@ -170,7 +170,7 @@ async fn ask(broker: &Broker, core: &Core, children: &[Child]) -> (Vec<Answers>,
     }
     // No other broker can know better about a child that has succeeded here.
     asked.retain(|at| answers.get(*at).is_some_and(|own| !own.has_succeeded()));
-    if asked.is_empty() || !peers::has_any(broker) {
+    if asked.is_empty() || !peers::share(broker, queue) {
         return (answers, are_all);
     }
     query.ids = asked.iter().filter_map(|at| Some(children.get(*at)?.id.clone())).collect();
@@ -183,7 +183,7 @@ async fn ask(broker: &Broker, core: &Core, children: &[Child]) -> (Vec<Answers>,
         _ => None,
     };
     let (others, are_others_all) =
-        peers::ask_with(broker, &request, limits::CLUSTER_CALL_TIMEOUT, read).await;
+        peers::ask_about_with(broker, queue, &request, limits::CLUSTER_CALL_TIMEOUT, read).await;
     others.into_iter().for_each(|statuses| add(&mut answers, &asked, statuses));
     (answers, are_all && are_others_all)
 }

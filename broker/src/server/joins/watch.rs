@@ -87,13 +87,15 @@ async fn await_work(signal: &Notify, pause_ms: Option<i64>) {
     }
 }
 
-/// Returns whether all other brokers have taken a message.
-async fn tell_all(broker: &Broker, message: &PeerMessage) -> bool {
+/// Returns whether all other brokers of a job queue have taken a message.
+async fn tell_all(broker: &Broker, queue: &str, message: &PeerMessage) -> bool {
     if !peers::has_any(broker) {
         return true;
     }
     let read = |answer: &Command| if answer.code == response::SUCCESS { Some(()) } else { None };
-    peers::ask_with(broker, &message.request(), limits::CLUSTER_CALL_TIMEOUT, read).await.1
+    peers::ask_about_with(broker, queue, &message.request(), limits::CLUSTER_CALL_TIMEOUT, read)
+        .await
+        .1
 }
 
 /// Sends hints to all other brokers, once the ends that they name are durable.
@@ -265,8 +267,10 @@ async fn cancel_children(broker: &Broker, core: &Core, mut parent: CancelledPare
             return;
         };
         let message = PeerMessage::Cancel(children.clone());
-        let (here, elsewhere) =
-            tokio::join!(core.manage.cancel_children(&children), tell_all(broker, &message));
+        let (here, elsewhere) = tokio::join!(
+            core.manage.cancel_children(&children),
+            tell_all(broker, &children.queue, &message)
+        );
         if here.is_err() || !elsewhere {
             parent.note_failure();
         }

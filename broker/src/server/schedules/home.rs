@@ -85,7 +85,7 @@ async fn search(queue: &Queue<'_>) -> Result<Finding, BrokerError> {
 /// Each broker announces its claim before it asks, so of two at least one sees the other.
 async fn claim(queue: &Queue<'_>) -> Result<Finding, BrokerError> {
     let name = queue.broker.name();
-    if !is_writable(queue.broker) {
+    if !is_writable(queue.broker, queue.name()) {
         let reason = format!("the broker {name} is read-only, and takes no schedules");
         return Err(BrokerError::PeerUnavailable(reason));
     }

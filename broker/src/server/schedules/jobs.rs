@@ -27,7 +27,7 @@ use crate::server::send_once::planned::{self, SentJob};
 pub(super) struct Destination {
     topic: String,
     priority: Option<i32>,
-    /// The broker and the message queue of an order key.
+    /// The broker and the message queue of an order key, or the home of the topic.
     place: Option<(String, i32)>,
 }
 
@@ -43,7 +43,8 @@ impl Router {
     ) -> Result<Destination, BrokerError> {
         let topic = target(queue, definition).to_owned();
         let JobTemplate { priority, message_group, .. } = &definition.job;
-        let mut place = None;
+        // The jobs may be for another queue than that of the schedule, with another home.
+        let mut place = queue.core.state.other_home(&topic).map(|home| (home, -1));
         // An order key holds only among the jobs of one message queue, so choose as a sidecar does.
         if let Some(key) = message_group {
             let found = match self.0.entry(topic.clone()) {
@@ -168,9 +169,9 @@ pub(super) async fn find(
 ) -> BTreeMap<String, JobState> {
     let mut states = find_here(broker, topic, ids.clone(), withdraws).await;
     ids.retain(|id| !states.contains_key(id));
-    if !ids.is_empty() && peers::has_any(broker) {
+    if !ids.is_empty() && peers::share(broker, topic) {
         let request = PeerRequest::Find { topic: topic.to_owned(), ids, withdraws };
-        let (answers, _are_all) = peer::ask(broker, &request).await;
+        let (answers, _are_all) = peer::ask_about(broker, topic, &request).await;
         states.extend(answers.into_iter().flat_map(|answer| answer.states));
     }
     states

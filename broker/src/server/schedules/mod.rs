@@ -84,8 +84,10 @@ impl<'a> Queue<'a> {
     }
 }
 
-fn is_writable(broker: &Broker) -> bool {
+/// Returns whether this broker takes the jobs of a queue.
+fn is_writable(broker: &Broker, queue: &str) -> bool {
     broker.effective_config().permission() & perm::WRITE != 0
+        && broker.core().state.other_home(queue).is_none()
 }
 
 /// READ_SCHEDULES and CHANGE_SCHEDULES.

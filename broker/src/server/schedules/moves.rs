@@ -43,7 +43,7 @@ pub(super) struct Page {
 pub(super) fn is_needed(queue: &Queue<'_>) -> bool {
     let index = queue.table.index();
     match index.role {
-        Some(Role::Home { .. }) => index.has_twin || !is_writable(queue.broker),
+        Some(Role::Home { .. }) => index.has_twin || !is_writable(queue.broker, queue.name()),
         Some(Role::Left { .. }) => true,
         _ => false,
     }
@@ -84,7 +84,7 @@ async fn choose_home(queue: &Queue<'_>) -> Result<String, BrokerError> {
     places.retain(|place| place.is_writable);
     places.sort_by(|one, other| one.broker.cmp(&other.broker));
     let mut chosen = places.iter().filter_map(home::rank).max().map(|(_, twin)| twin);
-    if chosen.is_none() && !is_writable(queue.broker) {
+    if chosen.is_none() && !is_writable(queue.broker, queue.name()) {
         let number = java_hash(queue.name()).unsigned_abs() as usize % places.len().max(1);
         chosen = places.get(number).map(|place| place.broker.as_str());
     }
@@ -150,7 +150,7 @@ async fn pass_sent_times(
 /// Stores a page at the new home.
 pub(super) async fn receive(broker: &Broker, page: Page) -> Result<(), BrokerError> {
     let Page { queue: definition, from, move_id, is_first, mut rows } = page;
-    if !is_writable(broker) {
+    if !is_writable(broker, &definition.group.group_name) {
         return Err(BrokerError::NoPermission("the broker is read-only".into()));
     }
     let name = definition.group.group_name.clone();

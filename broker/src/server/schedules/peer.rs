@@ -105,7 +105,7 @@ pub(in crate::server) async fn answer(broker: &Broker, command: &Command) -> Han
 pub(super) fn place(broker: &Broker, name: &str) -> Place {
     let mut place = Place {
         broker: broker.name().to_owned(),
-        is_writable: is_writable(broker),
+        is_writable: is_writable(broker, name),
         ..Place::default()
     };
     if let Ok(queue) = Queue::open(broker, name) {
@@ -121,7 +121,8 @@ pub(super) fn place(broker: &Broker, name: &str) -> Place {
 
 /// Returns what the other brokers are to a job queue, and whether all have responded.
 pub(super) async fn locate(broker: &Broker, queue: &str) -> (Vec<Place>, bool) {
-    let (answers, are_all) = ask(broker, &PeerRequest::Locate { queues: vec![queue.into()] }).await;
+    let request = PeerRequest::Locate { queues: vec![queue.into()] };
+    let (answers, are_all) = ask_about(broker, queue, &request).await;
     (answers.into_iter().flat_map(|answer| answer.places).collect(), are_all)
 }
 
@@ -131,6 +132,19 @@ pub(super) async fn ask(broker: &Broker, request: &PeerRequest) -> (Vec<PeerAnsw
         return (Vec::new(), true);
     }
     Box::pin(peers::ask(broker, &Command::request(own::SHARE_SCHEDULES).with_json(request))).await
+}
+
+/// Like [`ask`], for the brokers of one job queue.
+pub(super) async fn ask_about(
+    broker: &Broker,
+    queue: &str,
+    request: &PeerRequest,
+) -> (Vec<PeerAnswer>, bool) {
+    if !peers::share(broker, queue) {
+        return (Vec::new(), true);
+    }
+    let command = Command::request(own::SHARE_SCHEDULES).with_json(request);
+    Box::pin(peers::ask_about(broker, queue, &command)).await
 }
 
 /// Returns the answer of one broker.

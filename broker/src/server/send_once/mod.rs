@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::deduplication::{
     Deduplication, REPEAT_INDEXES, REPEATS, Receipt, SENDER, UNCHECKED,
 };
-use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, is_queue_topic};
+use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, Placement, is_queue_topic};
 use waybill_protocol::internal::repeats::{TaggedReceipt, TaggedReceipts};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::own;
@@ -53,6 +53,9 @@ struct FirstSendsQuery {
     /// Instead of a question: the unique keys of the broker, which is stopping.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     taken: TakenKeys,
+    /// The placement by which it asks. A broker that has missed it would go on as the only one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    placement: Option<Placement>,
 }
 
 /// The response to FIND_FIRST_SENDS.
@@ -96,10 +99,16 @@ pub(super) fn claim_new(
     if keys.iter().all(Option::is_none) && !expects_keys(topic) {
         return Ok(None);
     }
-    if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
+    let name = &topic.config.topic_name;
+    if keys.len() > limits::SEND_BATCH_MAX || peers::share(broker, name) {
         return Err(keys);
     }
-    core.append.claim_new(topic, policy.window_ms, &keys).map(Some).ok_or(keys)
+    let claim = core.append.claim_new(topic, policy.window_ms, &keys);
+    // The queue may have been spread just now, and another broker has then not seen the claim.
+    if core.state.catalog().homes.is_used() && peers::share(broker, name) {
+        return Err(keys);
+    }
+    claim.map(Some).ok_or(keys)
 }
 
 /// Returns whether a message without a key hints at a mistake. Most jobs have no unique key.
@@ -336,23 +345,30 @@ async fn search(
         for (at, (key, first)) in keys.iter().zip(&receipts).enumerate() {
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
         }
-        if unknown.is_empty() || !peers::has_any(broker) {
+        if unknown.is_empty() || !peers::share(broker, name) {
             return Ok(Firsts { claim, receipts, unchecked: 0 });
         }
-        let keys =
+        let digests =
             unknown.iter().map(|(_, key)| DigestText::of(*key).as_str().to_owned()).collect();
         let query = FirstSendsQuery {
             from: broker.name().to_owned(),
             topic: name.clone(),
-            keys,
+            keys: digests,
             ids: unknown.iter().map(|(at, _)| id(*at).to_owned()).collect(),
             by_id,
             sender: origin.sender.map(str::to_owned),
             redriver: origin.redriver.map(str::to_owned),
             taken: TakenKeys::new(),
+            placement: core.state.catalog().homes.placement(name),
         };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
-        let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;
+        let (answers, are_all) =
+            Box::pin(peers::ask_about::<FirstSends>(broker, name, &request)).await;
+        // A job that has moved here since the first search has ended at the broker that it left.
+        if core.state.catalog().homes.has_home(name) {
+            let arrived = search_here(core, topic, (keys, ids), by).await?;
+            receipts = arrived.into_iter().zip(receipts).map(|(new, old)| new.or(old)).collect();
+        }
         if answers.iter().any(|answer| answer.by_id != by_id) {
             return Err(BrokerError::NotSupported("another broker is too old for once".into()));
         }
@@ -385,6 +401,10 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
     if query.keys.len() > limits::SEND_BATCH_MAX {
         let reason = format!("more than {} keys", limits::SEND_BATCH_MAX);
         return Err(BrokerError::InvalidParameter(reason));
+    }
+    if let Some(placement) = &query.placement {
+        core.state.learn_placement(super::job_queues::checked_name(&query.topic)?, placement)?;
+        core.state.store().barrier().await?;
     }
     if !query.taken.is_empty() {
         let now_ms = broker.now();

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod joins;
+mod peers;
 
 use crate::support::{Got, Rig};
 use serde_json::{Value, json};
@@ -200,11 +201,8 @@ async fn row(code: i32) -> bool {
             let parts = body(&rig.ok(ask.with_body(r#"{"find":"t"}"#)).await);
             assert!(parts["topic"].is_object() && parts["group"].is_null(), "{parts}");
         }
-        own::FIND_FIRST_SENDS => {
-            let body = r#"{"from":"other","topic":"t","keys":["ff"]}"#;
-            let answer = rig.ok(Command::request(code).with_body(body)).await;
-            assert_eq!(answer.body, r#"{"found":[],"pending":false,"serving":"broker-a"}"#);
-        }
+        own::SHARE_HOMES => peers::homes(&rig).await,
+        own::FIND_FIRST_SENDS => peers::first_sends(&rig).await,
         own::DESCRIBE_MESSAGE => {
             let described = &body(
                 &rig.ok(with(ask, &[("topic", "t"), ("messageId", "m001")])).await,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use waybill_protocol::group_settings::{MAX_RATE, RESULTS};
+use waybill_protocol::internal::job_queue::{HomeChoice, QueueRequest};
 use waybill_protocol::internal::joins::{JoinAction, JoinPart, JoinStep};
 use waybill_protocol::internal::schedules::Definition;
 use waybill_protocol::job::{JobOutcome, Report};
@@ -82,6 +83,8 @@ pub(super) async fn with_jobs(site: Site) -> Site {
         site.rig.group_with(group).await;
     }
     site.rig.ok(schedules::create_queue(json!({}))).await;
+    let place = QueueRequest::Place { name: "placed".into(), home: Some(HomeChoice::Auto) };
+    site.rig.ok(place.command()).await;
     site.rig.group("pulled").await;
     site.rig.topic("rated", 1).await;
     site.rig.send("rated", "job").await;

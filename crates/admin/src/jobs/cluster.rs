@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use futures::future::{BoxFuture, join_all};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use waybill_protocol::internal::job_queue::IS_ONLY_BROKER;
 use waybill_protocol::internal::jobs::{
     ChangedJobs, JobAction, JobCounts, JobFilter, ListCursor, PageQuery,
 };
@@ -222,11 +223,17 @@ impl<'a> Survey<'a> {
             let request = request(&broker);
             calls.push(async move {
                 let answer = brokers.call(&broker, request.command()).await;
-                (broker, answer.map(|answer| request.read(answer)))
+                let is_only = answer.as_ref().is_ok_and(is_from_only_broker);
+                (broker, is_only, answer.map(|answer| request.read(answer)))
             });
         }
+        let mut answers = join_all(calls).await;
+        // The home of a job queue has all its jobs, so no other broker is missed.
+        if answers.iter().any(|(_, is_only, _)| *is_only) {
+            answers.retain(|(_, is_only, _)| *is_only);
+        }
         let mut results = Vec::new();
-        for (broker, answer) in join_all(calls).await {
+        for (broker, _, answer) in answers {
             match answer {
                 Ok(Ok(result)) => {
                     self.has_result = true;
@@ -261,6 +268,10 @@ impl<'a> Survey<'a> {
             None => Err(JobsError::Unavailable(failures.join("; "))),
         }
     }
+}
+
+fn is_from_only_broker(answer: &Command) -> bool {
+    answer.ext.get(IS_ONLY_BROKER).is_some()
 }
 
 fn encode<T: Serialize>(kind: &str, cursors: &T) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use waybill_protocol::internal::job_queue::Placement;
 pub use waybill_protocol::remoting::THIS_BROKER_ONLY;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
@@ -24,7 +25,11 @@ pub fn merge(code: i32, mut responses: Vec<Command>) -> Option<Command> {
     // "ordered" sorts after the empty value.
     let own_queues = responses.iter().filter_map(|one| one.ext.get(OWN_QUEUES)).max();
     let own_queues = own_queues.map(str::to_owned);
+    let placement = Placement::newest(responses.iter().filter_map(Placement::of));
     let mut merged = merge_bodies(code, responses)?;
+    if let Some(placement) = placement {
+        placement.add_to(&mut merged);
+    }
     own_queues.iter().for_each(|value| merged.ext.set(OWN_QUEUES, value));
     if !epochs.is_empty() {
         let list: Vec<_> = epochs.iter().map(|(name, epoch)| format!("{name}={epoch}")).collect();

@@ -327,6 +327,8 @@ requests! {
     SHARE_READERS = 200952:           SuperUser,    Never,       Read,    [];
     /// Finds or moves the schedules of a job queue, or stores or finds their jobs. JSON bodies.
     SHARE_SCHEDULES = 200937:         SuperUser,    Never,       Read,    [];
+    /// Votes on the home of a job queue, or tells a broker of agreed homes. JSON bodies.
+    SHARE_HOMES = 200942:             SuperUser,    Never,       Read,    [];
 
     // Administration: changes
     UPDATE_AND_CREATE_TOPIC:          SuperUser,    Never,       Put,     [];

@@ -1,6 +1,7 @@
 //! A JobQueue is the job queue that `waybill queue create` makes.
 
 mod deletion;
+mod homes;
 mod schedules;
 
 use std::sync::Arc;

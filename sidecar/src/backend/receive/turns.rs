@@ -34,10 +34,15 @@ impl MessageService {
     pub(crate) async fn needs_turns(
         &self,
         limits: &GroupLimits,
+        group: &str,
         topic: &str,
         route: &TopicRoute,
         by_age: bool,
     ) -> bool {
+        // The group of a job queue exists only at its home. Any other may read elsewhere too.
+        if route.home().is_some_and(|placement| placement.leaving.is_empty()) && group == topic {
+            return false;
+        }
         let chooses =
             route.readable_brokers().len() > 1 && (by_age || self.has_levels(topic).await);
         let is_shared = limits.has_limit() || limits.is_fair;

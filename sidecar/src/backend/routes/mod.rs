@@ -3,6 +3,7 @@
 mod cache;
 mod cluster;
 mod duplicate_names;
+mod homes;
 mod locations;
 mod moving_logs;
 mod sources;
@@ -21,6 +22,7 @@ use waybill_net::remoting::{
     cluster::{OWN_QUEUES, drop_deposed},
 };
 use waybill_ops::config::Live;
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::remoting::{
     BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, JsonBody, LOG_EPOCHS,
     TopicRouteData,
@@ -74,6 +76,8 @@ struct Lookup<B> {
     missing: Vec<BrokerData>,
     /// A source that failed may have queues that no other one reports, unlike a name server.
     hides_queues: bool,
+    /// The newest placement that a source knows of the topic's job queue.
+    placement: Option<Placement>,
 }
 
 struct BrokerAddress {
@@ -119,7 +123,7 @@ impl Routes {
         };
         let load = || {
             let (routes, topic) = (self.clone(), topic.to_owned());
-            async move { routes.look_up(&topic).await }
+            async move { routes.look_up_with_home(&topic).await }
         };
         self.inner.topics.get(topic, ages, load).await
     }
@@ -248,13 +252,25 @@ impl Routes {
         let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header);
         let mut found: Vec<TopicRouteData> = Vec::new();
         let (mut failures, mut without) = (Vec::new(), 0);
-        let Lookup { results, missing, hides_queues } =
+        let Lookup { results, missing, hides_queues, placement } =
             self.call_all(&request, Subject::topic(topic)).await;
         for (source, answer) in results {
             match answer {
                 Ok(route) => found.push(route),
                 Err(BackendError::TopicNotFound(_)) => without += 1,
                 Err(error) => failures.push((source, error)),
+            }
+        }
+        if let Some(placement) = &placement
+            && let Some(home) = &placement.home
+        {
+            if homes::narrow(&mut found, placement) {
+                failures.clear();
+            } else if let Some((_, error)) = failures.last()
+                && found.is_empty()
+            {
+                let reason = format!("{home}, the home of {topic}, does not respond: {error}");
+                return Err(BackendError::Unavailable(reason));
             }
         }
         // An unreachable source could be the only one with the topic. Topics usually exist on most
@@ -278,6 +294,7 @@ impl Routes {
                 // Requests for a moving log wait for its next owner.
                 found.extend(older.as_ref().map(|older| older.part_of(&missing)));
                 let mut route = TopicRoute::merge(found);
+                route.placement = placement;
                 route.is_partial = !failures.is_empty();
                 route.silent_sources = failures.iter().map(|(it, _)| it.to_string()).collect();
                 if route.is_partial && hides_queues {
@@ -339,6 +356,7 @@ impl Routes {
         let sources = self.inner.all_sources();
         let mut answers = join_all(sources.iter().map(|source| self.call(source, request))).await;
         let responded = drop_deposed(request.code, answers.iter_mut().flatten());
+        let placement = Placement::newest(answers.iter().flatten().filter_map(Placement::of));
         let is_from_broker = |answer: &Command| {
             [OWN_QUEUES, LOG_EPOCHS].iter().any(|it| answer.ext.get(it).is_some())
         };
@@ -369,7 +387,7 @@ impl Routes {
             let names = missing.iter().map(|log| &log.broker_name);
             results.extend(names.map(|name| (name.clone(), Err(no_owner(name)))));
         }
-        Lookup { results, hides_queues: lacks_brokers || !missing.is_empty(), missing }
+        Lookup { results, hides_queues: lacks_brokers || !missing.is_empty(), missing, placement }
     }
 
     /// Warns of shared broker names: messages on the other brokers cannot be reached by name.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use tokio::time::Instant;
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::remoting::{BrokerData, QueueData, TopicRouteData};
 use waybill_protocol::topic::perm;
 
@@ -39,6 +40,8 @@ pub struct TopicRoute {
     pub(crate) is_partial: bool,
     /// The addresses of those sources.
     pub(crate) silent_sources: Vec<String>,
+    /// Where the topic's job queue lives, if that was ever decided.
+    pub(crate) placement: Option<Placement>,
     write_queues: Vec<WriteQueue>,
     group_queues: GroupQueues,
     /// The time of the lookup.
@@ -105,6 +108,7 @@ impl TopicRoute {
             brokers,
             is_partial: false,
             silent_sources: Vec::new(),
+            placement: None,
             write_queues: Vec::new(),
             group_queues: GroupQueues::Writable,
             at: Instant::now(),
@@ -210,6 +214,16 @@ impl TopicRoute {
     /// Returns whether both routes have the same writable queues and readable brokers.
     pub(crate) fn has_same_queues(&self, other: &Self) -> bool {
         self.write_queues == other.write_queues && self.readable == other.readable
+    }
+
+    /// Returns the placement, if it has a home.
+    pub(crate) fn home(&self) -> Option<&Placement> {
+        self.placement.as_ref().filter(|placement| placement.home.is_some())
+    }
+
+    /// Returns the version of the placement, which is 0 without one.
+    pub(crate) fn version(&self) -> u64 {
+        self.placement.as_ref().map_or(0, |placement| placement.version)
     }
 
     /// Returns the sorted names of the topic's brokers.

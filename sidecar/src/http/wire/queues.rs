@@ -120,6 +120,12 @@ pub struct Queue {
     pub paused: bool,
     /// The effective settings.
     pub settings: QueueSettings,
+    /// The broker at which it lives. Without one, it is spread over all brokers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The brokers that still have jobs or results to hand over to the home.
+    #[serde(rename = "movingFrom", skip_serializing_if = "Option::is_none")]
+    pub moving_from: Option<Vec<String>>,
     /// The jobs in each state.
     pub counts: JobCounts,
     /// True if a count is an estimate.

@@ -175,7 +175,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
     }
 
     async fn prepare(&mut self, poll: &LongPoll<'_>) -> bool {
-        let Holder { client, topic, .. } = self.holder;
+        let Holder { client, group, topic } = self.holder;
         let service = &self.core.messages;
         let Ok(route) = service.route(topic).await else { return false };
         let has_peers = route.readable_brokers().len() > 1;
@@ -184,7 +184,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
         }
         // The pop names its broker, so priorities cannot lead it to another one.
         (poll.limits.has_limit() || poll.limits.is_fair)
-            && service.needs_turns(&poll.limits, topic, &route, false).await
+            && service.needs_turns(&poll.limits, group, topic, &route, false).await
     }
 
     fn load_query(&self) -> LoadQuery {

@@ -141,7 +141,7 @@ impl PopSource for RoutedSource<'_> {
         // The jobs of an answer that a session has missed stay leased until a turn finds them.
         let by_age =
             by_age || (route.readable_brokers().len() > 1 && is_session(&self.request.client_id));
-        let takes_turns = service.needs_turns(&poll.limits, topic, &route, by_age).await;
+        let takes_turns = service.needs_turns(&poll.limits, group, topic, &route, by_age).await;
         if route.readable_brokers().len() > 1 && !(takes_turns || *fifo || *is_lite) {
             self.ages = Some(AgeOrder::new(self.core, group, topic));
         }

@@ -111,9 +111,13 @@ impl Messaging {
         }
     }
 
-    /// Asks all brokers about one session now. Returns whether all have answered.
+    /// Asks the brokers of its queue about one session now. Returns whether all have answered.
     pub(super) async fn sync_session(&self, session: &Session) -> bool {
-        let brokers = self.sessions.brokers().await;
+        let route = self.messages.routes().known_home(&session.group);
+        let brokers = match route.as_ref().and_then(|route| route.home()) {
+            Some(placement) => placement.brokers().cloned().collect(),
+            None => self.sessions.brokers().await,
+        };
         let responses = join_all(brokers.iter().map(|broker| async move {
             let known = session.known_from(broker);
             let version = known.version;

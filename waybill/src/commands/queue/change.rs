@@ -2,14 +2,15 @@
 
 use waybill_admin::{groups, queues};
 use waybill_protocol::internal::job_queue::{
-    BY_CODE, CodeRecord, Definition, Difference, Parts, Settings,
+    BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
+use super::locate::{Holder, Survey, parts_of, warn_of_peers, whereabouts};
 use super::show::Queue;
-use super::{ChangeArgs, NameArgs, find_all, is_absent, missing, warn_of_peers};
+use super::{ChangeArgs, CreateArgs, missing};
 use crate::broker::Broker;
-use crate::commands::consent::{on_brokers, partly};
+use crate::commands::consent::partly;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -21,23 +22,84 @@ pub(super) enum Change<'a> {
     Resume,
 }
 
+/// A new queue with a home needs only most brokers, and any one of them creates it there.
+pub(super) async fn create(args: &CreateArgs, format: Format) -> Result<(), Failure> {
+    let change = Change::Create(&args.change);
+    let queue = &args.change.queue;
+    let name = &queue.name;
+    let survey = Survey::of(&queue.address, name).await;
+    let choice = args.home.as_deref().map(HomeChoice::from);
+    if survey.joined.exists() || survey.joined.home().is_some() {
+        let home = survey.joined.home().and_then(|placement| placement.home.as_deref());
+        if let Some(text) = args.home.as_deref()
+            && text != home.unwrap_or("none")
+            && !(choice == Some(HomeChoice::Auto) && home.is_some())
+        {
+            return Err(Failure::failed(format!("the job queue {name} stays where it is"))
+                .hint(format!("waybill queue move {name} --home {text}")));
+        }
+        return change.run(survey, name, format).await;
+    }
+    let mut wanted = Definition::new(name, &args.change.settings.0).map_err(Failure::usage)?;
+    change.apply(&mut wanted.group)?;
+    let gets_home = match &choice {
+        Some(choice) => *choice != HomeChoice::Spread,
+        None => survey.joined.awaits_home(),
+    };
+    if choice.is_some() && (gets_home || survey.joined.gives_homes) {
+        survey.any_broker()?.ask(queues::place(name, choice)).await?;
+    }
+    if !gets_home {
+        return change.run(survey, name, format).await;
+    }
+    let made = survey.any_broker()?.ask(queues::complete(&wanted)).await?;
+    print(format, &wanted.group, "created", (&made, 1))
+}
+
+fn print(
+    format: Format,
+    group: &SubscriptionGroupConfig,
+    result: &str,
+    (joined, brokers): (&Parts, usize),
+) -> Result<(), Failure> {
+    let queue = Queue::of(group, joined.placement.as_ref());
+    let printed = serde_json::json!({"queue": queue, "result": result});
+    output::print(format, &printed, |_json| {
+        format!("job queue {} {result}{}", group.group_name, whereabouts(joined, brokers))
+    })
+}
+
 impl Change<'_> {
-    pub(super) async fn run(self, queue: &NameArgs, format: Format) -> Result<(), Failure> {
-        let (name, brokers) = (&queue.name, queue.address.brokers());
-        let found = find_all(&brokers, name).await?;
-        let (is_new, none) = (is_absent(&found), Settings::default());
+    pub(super) async fn run(
+        self,
+        survey: Survey,
+        name: &str,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let holders = survey.holders()?;
+        let brokers = holders.len();
+        let found = parts_of(&holders);
+        let joined = Parts::join(&found);
+        let is_new = !joined.exists();
+        let none = Settings::default();
         let stated = match self {
             Self::Create(args) => &args.settings.0,
             _ if is_new => return Err(missing(name)),
             _ => &none,
         };
-        let mut wanted = Parts::join(&found).completed(name, stated).map_err(Failure::usage)?;
+        let mut wanted = joined.clone().completed(name, stated).map_err(Failure::usage)?;
         self.apply(&mut wanted.group)?;
         warn_of_peers(&found, format);
         let mut has_changed = false;
-        for (done, (broker, parts)) in brokers.iter().zip(found).enumerate() {
-            let put = self.put(broker, parts, &wanted).await;
-            has_changed |= put.map_err(|failure| partly(failure, done, brokers.len()))?;
+        for (done, Holder { broker, parts }) in holders.into_iter().enumerate() {
+            // A broker that the queue is leaving may have handed its part over already.
+            if !parts.exists()
+                && joined.home().is_some_and(|home| !home.is_served_by(&parts.broker))
+            {
+                continue;
+            }
+            let put = self.put(&broker, parts, &wanted).await;
+            has_changed |= put.map_err(|failure| partly(failure, done, brokers))?;
         }
         let result = match (self, has_changed) {
             (Self::Create(_), _) if is_new => "created",
@@ -48,10 +110,7 @@ impl Change<'_> {
             (Self::Pause, _) => "paused",
             (Self::Resume, _) => "resumed",
         };
-        let printed = serde_json::json!({"queue": Queue::of(&wanted.group), "result": result});
-        output::print(format, &printed, |_json| {
-            format!("job queue {name} {result}{}", on_brokers(brokers.len()))
-        })
+        print(format, &wanted.group, result, (&joined, brokers))
     }
 
     fn apply(self, group: &mut SubscriptionGroupConfig) -> Result<(), Failure> {

@@ -2,20 +2,25 @@
 
 use futures::future::join_all;
 use waybill_admin::{groups, topics};
+use waybill_protocol::internal::job_queue::Parts;
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::job::results;
 use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 
-use super::{DeleteArgs, find_all, is_absent, missing, show, warn_of_peers};
+use super::locate::{Survey, parts_of, warn_of_peers, whereabouts};
+use super::{DeleteArgs, missing, show};
 use crate::broker::Broker;
-use crate::commands::consent::on_brokers;
 use crate::failure::{Cause, Failure};
 use crate::output::{self, Format};
 
 pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure> {
-    let (name, brokers, consent) = (&args.queue.name, args.queue.address.brokers(), args.consent);
-    let found = find_all(&brokers, name).await?;
-    if is_absent(&found) {
+    let name = &args.queue.name;
+    let consent = args.consent;
+    let holders = Survey::of(&args.queue.address, name).await.holders()?;
+    let found = parts_of(&holders);
+    let joined = Parts::join(&found);
+    let brokers = Vec::from_iter(holders.into_iter().map(|holder| holder.broker));
+    if !joined.exists() {
         return Err(missing(name));
     }
     warn_of_peers(&found, format);
@@ -26,7 +31,7 @@ pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure
     let unfinished = counts.scheduled + counts.waiting + counts.running + counts.retrying;
     let loss = format!(
         "{}, with {unfinished} unfinished and {} failed jobs, and all results",
-        on_brokers(brokers.len()),
+        whereabouts(&joined, brokers.len()),
         counts.failed
     );
     if counts != JobCounts::default() {
@@ -40,9 +45,11 @@ pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure
             let partly = "partly deleted, so repeat the command";
             return Err(if is_untouched { failure } else { failure.after(partly) });
         }
-        if !is_absent(&find_all(&brokers, name).await?) {
-            let text = format!("the jobs are deleted, but a client has created {name} again");
-            return Err(Failure::failed(text).hint("stop its workers and senders first"));
+        for broker in &brokers {
+            if super::find(broker, name).await?.exists() {
+                let text = format!("the jobs are deleted, but a client has created {name} again");
+                return Err(Failure::failed(text).hint("stop its workers and senders first"));
+            }
         }
     }
     let result = consent.outcome("deleted");

@@ -48,6 +48,8 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     }
     let backlog = Backlog::over_brokers(&backlogs);
     let reasons = backlog.topics.get(name).map(|it| it.reasons()).unwrap_or_default();
+    // A home has the whole queue, so no other broker is missed.
+    let is_whole = parts.iter().any(|part| part.placement.only_broker().is_some());
     for queue in &join(parts.into_iter()) {
         let description = Description { queue, reasons, workers: &members.by_id, warnings };
         output::print(format, &description, |_| {
@@ -58,7 +60,7 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
             blocks.join("\n\n")
         })?;
     }
-    results.outcome
+    if is_whole { Ok(()) } else { results.outcome }
 }
 
 /// Rewrites a remedy, which names the commands for a consumer group.
@@ -80,8 +82,9 @@ async fn ask(
     broker: &Broker,
     name: &str,
 ) -> Result<(CountedQueue, GroupDetail, Option<Backlog>), Failure> {
-    let group = find(broker, name).await?.group.ok_or_else(|| missing(name))?;
-    let queue = counted(broker, group).await?;
+    let parts = find(broker, name).await?;
+    let group = parts.group.ok_or_else(|| missing(name))?;
+    let queue = counted(broker, group, parts.placement).await?;
     let query = Explanation::request(request(&GroupQuery { group: name.to_owned() }));
     let answer = broker.call(query).await?;
     if answer.code != response::SUCCESS {
@@ -91,13 +94,14 @@ async fn ask(
     Ok((queue, body(&answer)?, backlog))
 }
 
-fn counts(CountedQueue { counts, approximate, group, .. }: &CountedQueue) -> String {
+fn counts(CountedQueue { counts, approximate, group, placement, .. }: &CountedQueue) -> String {
     let JobCounts { scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired } =
         counts;
     let about = if *approximate { "about " } else { "" };
     let paused = if group.consume_enable { "" } else { ", paused" };
+    let home = placement.describe().map(|home| format!("\n  home: {home}")).unwrap_or_default();
     format!(
-        "job queue {}{paused}\n  \
+        "job queue {}{paused}{home}\n  \
          unfinished: {scheduled} scheduled, {waiting} waiting, {running} running, \
          {retrying} retrying\n  \
          ended: {about}{succeeded} succeeded, {failed} failed, {cancelled} cancelled, \

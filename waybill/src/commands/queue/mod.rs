@@ -3,6 +3,8 @@
 mod change;
 mod delete;
 mod describe;
+mod home;
+mod locate;
 mod settings;
 mod show;
 
@@ -15,16 +17,16 @@ pub(crate) use self::settings::setting_rows;
 use super::consent::Consent;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::output::Format;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create a job queue on every broker that does not have it yet
+    /// Create a job queue at its home, or on every broker that does not have it yet
     #[command(after_help = "\
 Examples:
   waybill queue create videos
   waybill queue create mails --retries 10 --job-timeout 5m --rate-limit 30/m")]
-    Create(ChangeArgs),
+    Create(CreateArgs),
     /// List the job queues, with the number of their jobs
     List(ListArgs),
     /// Show a job queue's counts, why its jobs wait, its workers and its settings
@@ -39,6 +41,12 @@ Example:
     Pause(NameArgs),
     /// Let a paused job queue start jobs again
     Resume(NameArgs),
+    /// Move a job queue to one broker, or spread it over all, while it stays in use
+    #[command(after_help = "\
+Examples:
+  waybill queue move videos --home broker-2 --wait
+  waybill queue move mails --home none")]
+    Move(MoveArgs),
     /// Delete a job queue with all its jobs and results
     Delete(DeleteArgs),
 }
@@ -70,6 +78,29 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// The broker of a new queue: a name, `auto` for the one with the most room, or `none` for all;
+    /// by default the brokers' jobQueueHome
+    #[arg(long, value_name = "BROKER")]
+    home: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    queue: NameArgs,
+    /// A broker's name, `auto` for the present home or else the broker with the most room, or
+    /// `none` for all brokers
+    #[arg(long, value_name = "BROKER", default_value = "auto")]
+    home: String,
+    /// Return only when all jobs have moved, and those that run at the old broker have ended
+    #[arg(long)]
+    wait: bool,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     queue: NameArgs,
@@ -83,12 +114,13 @@ impl Command {
             Self::List(args) => return show::list(&args.address, format).await,
             Self::Describe(queue) => return describe::run(queue, format).await,
             Self::Delete(args) => return delete::run(args, format).await,
-            Self::Create(args) => (Change::Create(args), &args.queue),
+            Self::Move(args) => return home::run(args, format).await,
+            Self::Create(args) => return change::create(args, format).await,
             Self::Update(args) => (Change::Update(args), &args.queue),
             Self::Pause(queue) => (Change::Pause, queue),
             Self::Resume(queue) => (Change::Resume, queue),
         };
-        change.run(queue, format).await
+        change.run(locate::Survey::of(&queue.address, &queue.name).await, &queue.name, format).await
     }
 }
 
@@ -101,30 +133,6 @@ async fn find(broker: &Broker, name: &str) -> Result<Parts, Failure> {
     let parts = broker.ask(queues::find(name)).await?;
     parts.check(&broker.address).map_err(Failure::failed)?;
     Ok(parts)
-}
-
-/// Asks every broker, so that a command changes none unless all respond.
-async fn find_all(brokers: &[Broker], name: &str) -> Result<Vec<Parts>, Failure> {
-    let mut all = Vec::new();
-    for broker in brokers {
-        all.push(find(broker, name).await?);
-    }
-    Ok(all)
-}
-
-/// Warns of a change that reaches one broker, while the others of its cluster go on as before.
-fn warn_of_peers(all: &[Parts], format: Format) {
-    // With `--cluster`, a single broker is the whole cluster.
-    if crate::profile::members().is_empty() && all.iter().any(|parts| parts.has_peers) {
-        output::progress(
-            format,
-            "warning: this changes only one broker of a cluster; --cluster reaches all of them",
-        );
-    }
-}
-
-fn is_absent(all: &[Parts]) -> bool {
-    all.iter().all(|parts| parts.topic.is_none() && parts.group.is_none())
 }
 
 pub(crate) fn missing(name: &str) -> Failure {

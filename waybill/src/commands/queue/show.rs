@@ -1,10 +1,10 @@
 //! `waybill queue list`, and the counts of a job queue over all brokers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use waybill_admin::{groups, jobs};
-use waybill_protocol::internal::job_queue::{Settings, is_queue_group};
+use waybill_admin::{groups, jobs, queues};
+use waybill_protocol::internal::job_queue::{Placement, Settings, is_queue_group};
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -19,12 +19,22 @@ pub(super) struct Queue {
     name: String,
     paused: bool,
     settings: Settings,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    home: Option<String>,
+    #[serde(rename = "movingFrom", skip_serializing_if = "BTreeSet::is_empty")]
+    moving_from: BTreeSet<String>,
 }
 
 impl Queue {
-    pub(super) fn of(group: &SubscriptionGroupConfig) -> Self {
-        let name = group.group_name.clone();
-        Self { name, paused: !group.consume_enable, settings: Settings::of(group) }
+    pub(super) fn of(group: &SubscriptionGroupConfig, placement: Option<&Placement>) -> Self {
+        let Placement { home, leaving, .. } = placement.cloned().unwrap_or_default();
+        Self {
+            name: group.group_name.clone(),
+            paused: !group.consume_enable,
+            settings: Settings::of(group),
+            home,
+            moving_from: leaving,
+        }
     }
 }
 
@@ -37,6 +47,8 @@ pub(super) struct CountedQueue {
     pub(super) approximate: bool,
     #[serde(skip)]
     pub(super) group: SubscriptionGroupConfig,
+    #[serde(skip)]
+    pub(super) placement: Placement,
 }
 
 /// Returns one broker's counts, and whether they are estimates. Half a queue has no jobs.
@@ -49,9 +61,11 @@ pub(super) async fn count(broker: &Broker, name: &str) -> Result<(JobCounts, boo
 pub(super) async fn counted(
     broker: &Broker,
     group: SubscriptionGroupConfig,
+    placement: Option<Placement>,
 ) -> Result<CountedQueue, Failure> {
     let (counts, approximate) = count(broker, &group.group_name).await?;
-    Ok(CountedQueue { queue: Queue::of(&group), counts, approximate, group })
+    let queue = Queue::of(&group, placement.as_ref());
+    Ok(CountedQueue { queue, counts, approximate, group, placement: placement.unwrap_or_default() })
 }
 
 /// Adds up the brokers' parts of each queue, and sorts the queues by name.
@@ -76,17 +90,21 @@ pub(super) fn join(parts: impl Iterator<Item = CountedQueue>) -> Vec<CountedQueu
 
 pub(super) async fn list(address: &Address, format: Format) -> Result<(), Failure> {
     let of_broker = async |broker: &Broker| -> Result<Vec<CountedQueue>, Failure> {
-        let mut queues = Vec::new();
+        let mut found = Vec::new();
         let all: Vec<SubscriptionGroupConfig> =
             waybill_admin::collect(groups::list, |page| broker.ask(page)).await?;
         for group in all.into_iter().filter(|group| is_queue_group(&group.attributes)) {
-            match counted(broker, group).await {
+            let counting = async {
+                let placement = broker.ask(queues::find(&group.group_name)).await?.placement;
+                counted(broker, group, placement).await
+            };
+            match counting.await {
                 // The user has the group, but may not read its topic.
                 Err(failure) if failure.is(&Cause::Forbidden) => {}
-                queue => queues.push(queue?),
+                queue => found.push(queue?),
             }
         }
-        Ok(queues)
+        Ok(found)
     };
     let results = address.each(of_broker).await?;
     let queues = join(results.found.into_iter().flat_map(|(_, queues)| queues));
@@ -102,6 +120,18 @@ pub(super) async fn list(address: &Address, format: Format) -> Result<(), Failur
         ]
     };
     let heading = ["QUEUE", "SCHEDULED", "WAITING", "RUNNING", "RETRYING", "FAILED", "STATE"];
-    output::print(format, &queues, |queues| output::table(heading, queues.iter().map(row)))?;
+    let row_with_home = |queue: &CountedQueue| {
+        let [name, scheduled, waiting, running, retrying, failed, state] = row(queue);
+        let home = queue.placement.describe().unwrap_or_else(|| "none".to_owned());
+        [name, scheduled, waiting, running, retrying, failed, state, home]
+    };
+    output::print(format, &queues, |queues| {
+        if queues.iter().all(|queue| queue.placement.home.is_none()) {
+            return output::table(heading, queues.iter().map(row));
+        }
+        let [name, scheduled, waiting, running, retrying, failed, state] = heading;
+        let heading = [name, scheduled, waiting, running, retrying, failed, state, "HOME"];
+        output::table(heading, queues.iter().map(row_with_home))
+    })?;
     results.outcome
 }

@@ -1,6 +1,7 @@
 //! One job queue: its jobs, workers and settings.
 
 use maud::{Markup, html};
+use waybill_admin::queues;
 use waybill_protocol::internal::job_queue::{PULL_WARNING, is_queue_group};
 
 use super::group::GroupView;
@@ -31,8 +32,15 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     // A tab has the failed jobs.
     let notices =
         notices(visit, |it| it.group.as_ref() == Some(&name) && it.remedy != Remedy::DeadLetters);
+    let mut home = None;
+    if let Some((broker, _)) = view.parts.first()
+        && let Ok(parts) = broker.ask(queues::find(&name)).await
+    {
+        home = parts.placement.and_then(|placement| placement.describe());
+    }
     let settings = html! {
         dl.facts {
+            @if let Some(home) = &home { dt { "Home" } dd { (home) } }
             @for (label, value) in setting_rows(config) {
                 dt { (capitalized(label)) } dd { (value) }
             }

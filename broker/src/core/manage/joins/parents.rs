@@ -45,7 +45,7 @@ impl CancelledParent {
 /// Jobs to cancel, if they name this parent. So a join reaches no job that was not sent for it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct CancelledChildren {
-    queue: String,
+    pub(crate) queue: String,
     parent: String,
     ids: Vec<String>,
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, Expiry};
+use waybill_protocol::internal::job_queue::queue_of;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::resting::RestingCopies;
@@ -48,6 +49,7 @@ impl Manager {
             .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
         let Destination { topic, queue, group, mut notes, are_records, rests } = destination;
         let name = topic.topic_name.clone();
+        self.state.check_home(&queue_of(&name))?;
         let topic = match self.state.catalog.topic(&name) {
             Some(topic) => topic,
             None => self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(topic))).await?,
@@ -85,7 +87,8 @@ impl Manager {
                     rests: &rests,
                     notes: &notes,
                 };
-                return self.store_resting(&shipped).await;
+                let is_taken = self.store_resting(&shipped).await?;
+                return self.state.check_home(&name).map(|()| is_taken);
             }
         }
         let queues = self.state.topic_queues(topic.id);
@@ -131,6 +134,8 @@ impl Manager {
         self.append.note_delayed(&topic, copies.iter().filter_map(|(due_ms, _)| *due_ms));
         self.state.announce_lite(topic.id);
         queues.arrived(key.queue);
+        // The queue may have got another home meanwhile, and this part may count as handed over.
+        self.state.check_home(&queue_of(&name))?;
         // `delete_empty_topic` sees a delayed message only once it is committed.
         let _no_deletion = counter.lock();
         self.append.check_not_deleted(&topic, &name).map(|()| true)

@@ -1,5 +1,7 @@
-//! Transfers the unfinished messages of a draining broker to the brokers that stay.
+//! Transfers the unfinished messages of a draining broker to the brokers that stay, and those of a
+//! job queue to its home.
 //!
+//! - `scope`: chooses the topics
 //! - `outgoing`: finds the messages, sends them and ends them here
 //! - `incoming`: stores them at the other broker
 //! - `joins`: sends the joins of a job ahead of it
@@ -26,6 +28,7 @@ mod lite;
 mod outgoing;
 mod readers;
 mod resting;
+mod scope;
 
 use std::collections::BTreeMap;
 

@@ -61,22 +61,14 @@ struct Transfer<'a> {
 }
 
 impl Manager {
-    /// Transfers messages for about [`limits::TRANSFER_TIME`], and returns their number.
-    ///
-    /// # Errors
-    /// The broker is not draining, the store fails, or a target rejects its share. The other
-    /// targets still get theirs.
-    pub(crate) async fn transfer(
+    /// Transfers the messages of the topics that `is_moving` selects by name, for about
+    /// [`limits::TRANSFER_TIME`], and returns their number. The caller has locked `transferring`.
+    pub(super) async fn transfer_topics(
         &self,
         targets: &[String],
         transport: &dyn Transport,
+        is_moving: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<usize, BrokerError> {
-        if self.state.may_send().is_ok() {
-            let reason = "this broker still accepts messages; list it in readOnlyBrokers first";
-            return Err(BrokerError::IllegalOperation(reason.into()));
-        }
-        let busy = |_| BrokerError::Busy("another transfer is in progress, retry".into());
-        let _alone = self.transferring.try_lock().map_err(busy)?;
         // Leases for a target that rejects them would only keep the messages from consumers.
         let probes = targets.iter().map(async |target| {
             let probe = call(transport, target, Bytes::new(), limits::CLUSTER_CALL_TIMEOUT);
@@ -94,10 +86,16 @@ impl Manager {
         let until = Instant::now() + limits::TRANSFER_TIME;
         let mut transfer =
             Transfer { manager: self, transport, targets, failures, taking_rests, until, moved: 0 };
+        let mut has_delayed = false;
         for topic in self.state.catalog.topics() {
-            transfer.move_topic(&topic).await?;
+            if is_moving(&topic.config.topic_name) {
+                transfer.move_topic(&topic).await?;
+                has_delayed |= self.append.delayed(&topic) > 0;
+            }
         }
-        transfer.move_delayed().await?;
+        if has_delayed {
+            transfer.move_delayed(is_moving).await?;
+        }
         if transfer.moved > 0 {
             info!(messages = transfer.moved, "transferred messages to other brokers");
         }
@@ -466,7 +464,10 @@ impl<'a> Transfer<'a> {
         Ok(true)
     }
 
-    async fn move_delayed(&mut self) -> Result<(), BrokerError> {
+    async fn move_delayed(
+        &mut self,
+        is_moving: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<(), BrokerError> {
         let manager = self.manager;
         for page in manager.state.store.pages(Keyspace::Timer, manager.shipment_messages_max()) {
             let mut by_queue: BTreeMap<QueueKey, Vec<ParkedMessage>> = BTreeMap::new();
@@ -475,6 +476,9 @@ impl<'a> Transfer<'a> {
             }
             for (key, rows) in by_queue {
                 let Some(topic) = manager.state.catalog.topic_by_id(key.topic) else { continue };
+                if !is_moving(&topic.config.topic_name) {
+                    continue;
+                }
                 let longest = rows.iter().map(|row| row.len as usize).max().unwrap_or(0);
                 for rows in rows.chunks((manager.shipment_bytes_max() / longest.max(1)).max(1)) {
                     self.move_parked(&topic, key.queue, rows).await?;

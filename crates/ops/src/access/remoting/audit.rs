@@ -96,7 +96,9 @@ impl Access {
             }
             own::OPEN_JOB_QUEUE => match body(command) {
                 Some(QueueRequest::Complete(queue)) => Some(queue.group.group_name),
-                Some(QueueRequest::State { name, .. }) => Some(name),
+                Some(QueueRequest::State { name, .. } | QueueRequest::Place { name, .. }) => {
+                    Some(name)
+                }
                 _ => None,
             },
             request::DELETE_SUBSCRIPTIONGROUP => field("groupName"),

@@ -55,6 +55,9 @@ keys! {
     /// broker as their name server get the routes of them all. The list may include this broker.
     cluster_brokers: String =
         "clusterBrokers", String::new(), Text(are_addresses, "a list of host:port"), "", Dynamic;
+    /// Where a new job queue lives: with `auto` at the one broker that has the most room, and with
+    /// `none` on all brokers. Queues that exist stay where they are.
+    job_queue_home: String = "jobQueueHome", "none".into(), OneOf(&["none", "auto"]), "", Dynamic;
     /// The gRPC endpoint that the `waybill` command uses for sending and receiving when it is given
     /// only a broker of this cluster. Empty: port 8081 at that broker's host, if the command
     /// reaches the broker on port 10911 or 9876.

@@ -2,6 +2,7 @@
 
 mod by_code;
 mod own_settings;
+mod placement;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use serde_json::Value;
 
 pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
 pub use self::own_settings::OwnSettings;
+pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
 use crate::deduplication::{self, DedupBy};
 use crate::group_settings::{
@@ -163,7 +165,16 @@ pub enum QueueRequest {
     /// Changes nothing.
     Find(String),
     /// Creates the parts that the broker lacks, unless it has a plain topic or group of the name.
+    ///
+    /// A queue that has or gets its home at another broker is not created at this one.
     Complete(Box<Definition>),
+    /// Begins to move the queue, or decides where it will be created.
+    Place {
+        /// The job queue.
+        name: String,
+        /// Without a choice, only a queue that does not exist is placed, by the brokers' default.
+        home: Option<HomeChoice>,
+    },
     /// Gives the queue the settings that code states, as far as [`stated_by_code`] does.
     State {
         /// The job queue.
@@ -198,6 +209,13 @@ pub struct Parts {
     pub has_peers: bool,
     /// Whether the broker knows [`QueueRequest::State`].
     pub takes_settings: bool,
+    /// The name of the broker, unless it is too old for homes.
+    pub broker: String,
+    /// Whether a new job queue gets a home.
+    pub gives_homes: bool,
+    /// Where the queue lives, if that was ever decided.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
 }
 
 impl JsonBody for QueueRequest {}
@@ -213,7 +231,29 @@ impl Parts {
             may_create: all.iter().all(|it| it.may_create),
             has_peers: all.iter().all(|it| it.has_peers),
             takes_settings: all.iter().all(|parts| parts.takes_settings),
+            broker: String::new(),
+            gives_homes: all.iter().any(|parts| parts.gives_homes),
+            placement: Placement::newest(all.iter().filter_map(|parts| parts.placement.clone())),
         }
+    }
+
+    /// Returns whether there is a topic or a group.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.topic.is_some() || self.group.is_some()
+    }
+
+    /// Returns the placement, if it has a home.
+    #[must_use]
+    pub fn home(&self) -> Option<&Placement> {
+        self.placement.as_ref().filter(|placement| placement.home.is_some())
+    }
+
+    /// Returns whether the brokers have yet to choose the home of a queue that is created now.
+    #[must_use]
+    pub fn awaits_home(&self) -> bool {
+        let is_free = self.placement.as_ref().is_none_or(|placement| placement.is_released);
+        self.gives_homes && is_free && !self.exists()
     }
 
     /// Checks that the parts at `broker`, if there are any, are those of a job queue.

@@ -1,0 +1,247 @@
+//! The placements of all job queues, and what they allow at this broker.
+//!
+//! These locks may be taken under any other of the core.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use waybill_protocol::internal::job_queue::Placement;
+use waybill_protocol::internal::shell::quote;
+use waybill_protocol::topic::MessageType;
+use waybill_store::{Admit, Batch, Keyspace, Store};
+
+use super::{State, validate};
+use crate::error::BrokerError;
+use crate::rows::home::{self, HomeRow};
+use crate::rows::topic::TopicInfo;
+
+/// The most names with a placement, so that all of them fit into one frame.
+const NAMES_MAX: usize = 50_000;
+
+/// The rows of all names that have ever been placed.
+#[derive(Debug, Default)]
+pub(crate) struct Homes {
+    rows: RwLock<BTreeMap<String, HomeRow>>,
+    /// Spares the lock to a cluster without homes.
+    is_used: AtomicBool,
+    is_informed: AtomicBool,
+    /// The queue whose part this broker is deleting. Its placement must not change meanwhile, or a
+    /// move back could store jobs in that part. This lock comes before that of the rows.
+    removing: Mutex<Option<String>>,
+    /// Signals a new placement to the task that moves queues.
+    pub(crate) changed: Notify,
+    /// Locked for the whole of a proposal, so that one broker never uses a ballot twice.
+    pub(crate) proposing: tokio::sync::Mutex<()>,
+}
+
+/// Keeps the placement of a queue as it is, until it is dropped.
+pub(in crate::core) struct Removal<'a>(&'a Homes);
+
+impl Drop for Removal<'_> {
+    fn drop(&mut self) {
+        *self.0.removing.lock() = None;
+    }
+}
+
+impl Homes {
+    /// Returns `None` if the placement no longer has this version.
+    pub(in crate::core) fn begin_removal(&self, name: &str, version: u64) -> Option<Removal<'_>> {
+        let mut removing = self.removing.lock();
+        if self.with(name, |placement| placement.version) != Some(version) {
+            return None;
+        }
+        *removing = Some(name.to_owned());
+        Some(Removal(self))
+    }
+
+    pub(super) fn load(&self, store: &Store) -> Result<(), BrokerError> {
+        for (key, value) in store.scan(Keyspace::Meta, home::PREFIX)? {
+            let Some(name) = home::read_key(&key) else { continue };
+            if name.is_empty() {
+                self.is_informed.store(true, Ordering::SeqCst);
+                continue;
+            }
+            let row = serde_json::from_slice(&value).map_err(|error| {
+                BrokerError::Internal(format!("cannot read the home of {name}: {error}"))
+            })?;
+            self.rows.write().insert(name.to_owned(), row);
+            self.is_used.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether this broker has once heard the placements of all others.
+    pub(crate) fn is_informed(&self) -> bool {
+        self.is_informed.load(Ordering::SeqCst)
+    }
+
+    /// Applies `read` to the placement of a job queue, if it has one.
+    #[inline]
+    pub(crate) fn with<T>(&self, name: &str, read: impl FnOnce(&Placement) -> T) -> Option<T> {
+        if !self.is_used() {
+            return None;
+        }
+        self.rows.read().get(name)?.agreed.as_ref().map(read)
+    }
+
+    pub(crate) fn placement(&self, name: &str) -> Option<Placement> {
+        self.with(name, Placement::clone)
+    }
+
+    pub(crate) fn has_home(&self, name: &str) -> bool {
+        self.with(name, |placement| placement.home.is_some()) == Some(true)
+    }
+
+    /// Returns the placements that `is_wanted` selects, by name.
+    pub(crate) fn select(
+        &self,
+        is_wanted: impl Fn(&Placement) -> bool,
+    ) -> BTreeMap<String, Placement> {
+        let mut selected = BTreeMap::new();
+        for (name, row) in self.rows.read().iter() {
+            if let Some(placement) = &row.agreed
+                && is_wanted(placement)
+            {
+                selected.insert(name.clone(), placement.clone());
+            }
+        }
+        selected
+    }
+
+    /// Returns whether this broker has voted for a placement of which it has not heard since.
+    pub(crate) fn is_changing(&self, name: &str) -> bool {
+        self.rows.read().get(name).is_some_and(|row| {
+            let accepted = row.accepted.as_ref().map(|proposal| proposal.placement.version);
+            accepted > row.agreed.as_ref().map(|placement| placement.version)
+        })
+    }
+
+    pub(crate) fn promised_round(&self, name: &str) -> u64 {
+        self.rows.read().get(name).map_or(0, |row| row.promised.round)
+    }
+
+    /// Changes a row, and returns it. The change is durable after the store's next barrier.
+    pub(crate) fn edit(
+        &self,
+        store: &Store,
+        name: &str,
+        change: impl FnOnce(&mut HomeRow),
+    ) -> Result<HomeRow, BrokerError> {
+        let mut rows = self.rows.write();
+        let before = rows.get(name).cloned().unwrap_or_default();
+        let mut row = before.clone();
+        change(&mut row);
+        if row == before {
+            return Ok(row);
+        }
+        if !rows.contains_key(name) {
+            validate::count("job queues with a home", rows.len(), NAMES_MAX)?;
+        }
+        store.admit(Admit::State)?;
+        let value =
+            serde_json::to_vec(&row).map_err(|error| BrokerError::Internal(error.to_string()))?;
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, &home::key(name), &value);
+        drop(store.submit(batch));
+        rows.insert(name.to_owned(), row.clone());
+        self.is_used.store(true, Ordering::SeqCst);
+        Ok(row)
+    }
+
+    pub(crate) async fn set_informed(&self, store: &Store) -> Result<(), BrokerError> {
+        if !self.is_informed() {
+            store.admit(Admit::State)?;
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Meta, home::PREFIX, &[]);
+            store.submit(batch).await?;
+            self.is_informed.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Takes an agreed placement, unless a newer one is known. The next barrier makes it durable.
+    pub(crate) fn learn_placement(&self, name: &str, new: &Placement) -> Result<(), BrokerError> {
+        let homes = &self.catalog.homes;
+        {
+            let removing = homes.removing.lock();
+            if homes.with(name, |known| known.version) >= Some(new.version) {
+                return Ok(());
+            }
+            if removing.as_deref() == Some(name) {
+                return Err(BrokerError::Busy(format!(
+                    "{name} is just leaving this broker; retry"
+                )));
+            }
+            homes.edit(&self.store, name, |row| row.agreed = Some(new.clone()))?;
+        }
+        homes.changed.notify_one();
+        // A poll that waits here must find out that the jobs now go elsewhere.
+        if let Some(topic) = self.catalog.topic(name) {
+            for group_topic in self.topic_queues(topic.id).group_topics() {
+                group_topic.waiters.wake_all();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the home of a job queue, if that is another broker.
+    #[inline]
+    pub(crate) fn other_home(&self, name: &str) -> Option<String> {
+        let read = |placement: &Placement| {
+            let is_here = placement.is_served_by(&self.config.load().broker_name);
+            if is_here { None } else { placement.home.clone() }
+        };
+        self.catalog.homes.with(name, read)?
+    }
+
+    /// Returns whether this broker has all of a job queue, and so need not ask any other.
+    pub(crate) fn is_only_broker(&self, name: &str) -> bool {
+        let read = |placement: &Placement| {
+            placement.only_broker() == Some(self.config.load().broker_name.as_str())
+        };
+        self.catalog.homes.with(name, read) == Some(true)
+    }
+
+    /// Rejects the creation of a topic or group, or new messages, for a queue with another home.
+    #[inline]
+    pub(in crate::core) fn check_home(&self, name: &str) -> Result<(), BrokerError> {
+        match self.other_home(name) {
+            None => Ok(()),
+            Some(home) => Err(BrokerError::NoPermission(format!(
+                "the job queue {name} has its home at the broker {home}; see `waybill queue \
+                 describe {}`",
+                quote(name)
+            ))),
+        }
+    }
+
+    /// Rejects a send that the topic's placement does not allow here.
+    #[inline]
+    pub(in crate::core) fn check_placement(&self, topic: &TopicInfo) -> Result<(), BrokerError> {
+        if !self.catalog.homes.is_used() {
+            return Ok(());
+        }
+        let name = &topic.config.topic_name;
+        self.check_home(name)?;
+        let is_moving = self.catalog.homes.with(name, |placement| !placement.leaving.is_empty());
+        // A new job would overtake those of its order key that have yet to arrive.
+        if is_moving == Some(true)
+            && MessageType::of(&topic.config.attributes) != MessageType::Priority
+        {
+            return Err(BrokerError::PeerUnavailable(format!(
+                "the ordered job queue {name} is moving to its home, and takes jobs again once \
+                 the earlier ones have arrived; retry"
+            )));
+        }
+        Ok(())
+    }
+}

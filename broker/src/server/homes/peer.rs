@@ -1,0 +1,151 @@
+//! SHARE_HOMES: what brokers ask and tell each other about placements.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::job_queue::{Definition, Placement};
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::{Command, JsonBody};
+
+use super::votes::{self, Vote};
+use super::{exchange, is_writable};
+use crate::Broker;
+use crate::error::BrokerError;
+use crate::rows::home::{Ballot, HomeRow, Proposal};
+use crate::server::job_queues::checked_name;
+use crate::server::{HandlerResult, ok_json, peers};
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(super) enum PeerRequest {
+    /// The first step of a proposal.
+    Prepare { queue: String, ballot: Ballot },
+    /// The second step.
+    Accept { queue: String, proposal: Proposal },
+    /// Agreed placements. With `is_whole`, the sender has just heard those of every broker.
+    Learn { placements: BTreeMap<String, Placement>, is_whole: bool },
+    /// Returns all placements, unless they have this digest.
+    Compare { digest: u64 },
+    /// Creates a job queue that has this placement, and leaves one that exists as it is.
+    Receive { placement: Placement, definition: Box<Definition> },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PeerAnswer {
+    pub(super) vote: Option<Vote>,
+    pub(super) placements: Option<BTreeMap<String, Placement>>,
+    pub(super) is_informed: bool,
+}
+
+impl JsonBody for PeerRequest {}
+impl JsonBody for PeerAnswer {}
+
+impl PeerRequest {
+    fn command(&self) -> Command {
+        Command::request(own::SHARE_HOMES).with_json(self)
+    }
+}
+
+/// SHARE_HOMES.
+pub(in crate::server) async fn answer(broker: &Broker, command: &Command) -> HandlerResult {
+    Ok(ok_json(&answer_here(broker, &command.json()?).await?))
+}
+
+pub(super) async fn answer_here(
+    broker: &Broker,
+    request: &PeerRequest,
+) -> Result<PeerAnswer, BrokerError> {
+    let core = broker.core();
+    let homes = &core.state.catalog().homes;
+    let mut answer = PeerAnswer { is_informed: homes.is_informed(), ..PeerAnswer::default() };
+    match request {
+        PeerRequest::Prepare { queue, ballot } => {
+            answer.vote = Some(vote(broker, queue, |row| votes::promise(row, ballot))?);
+        }
+        PeerRequest::Accept { queue, proposal } => {
+            answer.vote = Some(vote(broker, queue, |row| votes::accept(row, proposal))?);
+        }
+        PeerRequest::Learn { placements, is_whole } => {
+            for (queue, placement) in placements {
+                core.state.learn_placement(checked_name(queue)?, placement)?;
+            }
+            if *is_whole {
+                homes.set_informed(core.state.store()).await?;
+            }
+        }
+        PeerRequest::Compare { digest } => {
+            let own = homes.select(|_placement| true);
+            if exchange::digest(&own) != *digest {
+                answer.placements = Some(own);
+            }
+            return Ok(answer);
+        }
+        PeerRequest::Receive { placement, definition } => {
+            core.state.learn_placement(checked_name(&definition.group.group_name)?, placement)?;
+            Box::pin(core.manage.complete_job_queue(Definition::clone(definition))).await?;
+        }
+    }
+    // An answer counts only once a restart would give the same.
+    core.state.store().barrier().await?;
+    Ok(answer)
+}
+
+fn vote(
+    broker: &Broker,
+    queue: &str,
+    decide: impl FnOnce(&mut HomeRow) -> bool,
+) -> Result<Vote, BrokerError> {
+    let core = broker.core();
+    let homes = &core.state.catalog().homes;
+    let mut is_granted = false;
+    let row =
+        homes.edit(core.state.store(), checked_name(queue)?, |row| is_granted = decide(row))?;
+    Ok(Vote {
+        broker: broker.name().to_owned(),
+        is_granted,
+        is_informed: homes.is_informed(),
+        listed: peers::listed(broker),
+        row,
+        is_writable: is_writable(broker),
+        has_room: core.manage.has_room(),
+        homes: homes.select(|placement| placement.home.as_deref() == Some(broker.name())).len(),
+    })
+}
+
+/// Returns the answers of the other brokers, and whether all have responded.
+pub(super) async fn ask(broker: &Broker, request: &PeerRequest) -> (Vec<PeerAnswer>, bool) {
+    if !peers::has_any(broker) {
+        return (Vec::new(), true);
+    }
+    Box::pin(peers::ask(broker, &request.command())).await
+}
+
+/// Sends a request to one broker, which may be this one.
+async fn call(broker: &Broker, name: &str, request: &PeerRequest) -> Result<(), BrokerError> {
+    if name == broker.name() {
+        return answer_here(broker, request).await.map(drop);
+    }
+    let failure = |reason: String| BrokerError::PeerUnavailable(format!("{name}: {reason}"));
+    let answer = Box::pin(peers::call(broker, name, &request.command())).await.map_err(failure)?;
+    let answer = answer.ok_or_else(|| failure("it is not in clusterBrokers".to_owned()))?;
+    if answer.code != response::SUCCESS {
+        return Err(failure(answer.remark.unwrap_or_default()));
+    }
+    Ok(())
+}
+
+/// Creates the queue where the placement wants it. A broker that is away gets it later.
+pub(super) async fn create(
+    broker: &Broker,
+    placement: Placement,
+    definition: Option<Definition>,
+) -> Result<(), BrokerError> {
+    let Some(definition) = definition else { return Ok(()) };
+    let home = placement.home.clone();
+    let request = PeerRequest::Receive { placement, definition: Box::new(definition) };
+    if home.is_none() {
+        ask(broker, &request).await;
+    }
+    call(broker, home.as_deref().unwrap_or(broker.name()), &request).await
+}

@@ -1,0 +1,22 @@
+//! What brokers ask each other about ids and homes.
+
+use serde_json::json;
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::own;
+
+use crate::support::Rig;
+
+pub(super) async fn first_sends(rig: &Rig) {
+    let body = r#"{"from":"other","topic":"t","keys":["ff"]}"#;
+    let answer = rig.ok(Command::request(own::FIND_FIRST_SENDS).with_body(body)).await;
+    assert_eq!(answer.body, r#"{"found":[],"pending":false,"serving":"broker-a"}"#);
+}
+
+pub(super) async fn homes(rig: &Rig) {
+    let ask = Command::request(own::SHARE_HOMES);
+    let placements = json!({"q": {"version": 1, "home": "other"}});
+    let learn = json!({"learn": {"placements": placements, "isWhole": false}});
+    rig.ok(ask.clone().with_body(learn.to_string())).await;
+    let known = rig.ok(ask.with_body(r#"{"compare":{"digest":0}}"#)).await;
+    assert_eq!(super::body(&known)["placements"], placements);
+}

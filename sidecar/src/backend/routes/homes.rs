@@ -1,0 +1,56 @@
+//! The routes of job queues that have a home.
+
+use std::sync::Arc;
+
+use waybill_protocol::internal::job_queue::Placement;
+use waybill_protocol::remoting::{Command, TopicRouteData};
+
+use super::{Routes, TopicRoute};
+use crate::backend::error::BackendError;
+
+/// Drops the brokers that have no part in the queue. Returns whether all the others are there.
+pub(super) fn narrow(found: &mut Vec<TopicRouteData>, placement: &Placement) -> bool {
+    for route in found.iter_mut() {
+        route.queue_datas.retain(|queues| placement.includes(&queues.broker_name));
+        route.broker_datas.retain(|broker| placement.includes(&broker.broker_name));
+    }
+    found.retain(|route| !route.broker_datas.is_empty());
+    placement.brokers().all(|name| {
+        let mut brokers = found.iter().flat_map(|route| &route.broker_datas);
+        brokers.any(|broker| broker.broker_name == *name)
+    })
+}
+
+impl Routes {
+    /// A move may begin between the answers of the new home and the old one. Then neither serves.
+    pub(super) async fn look_up_with_home(&self, topic: &str) -> Result<TopicRoute, BackendError> {
+        let route = self.look_up(topic).await?;
+        if route.home().is_some() && !route.is_partial && route.readable_brokers().is_empty() {
+            return Box::pin(self.look_up(topic)).await;
+        }
+        Ok(route)
+    }
+
+    /// Forgets the route of a topic if a broker's response shows that its queue has moved since.
+    #[inline]
+    pub(crate) fn note_placement(&self, topic: &str, answer: &Command) {
+        if let Some(version) = Placement::version_in(answer)
+            && self.inner.topics.peek(topic).is_some_and(|route| route.version() < version)
+        {
+            self.forget_unless(topic, |route| route.version() >= version);
+        }
+    }
+
+    /// Returns whether a route that was in use has been given up for a newer placement.
+    pub(crate) fn has_moved(&self, topic: &str, used: &TopicRoute) -> bool {
+        match self.inner.topics.peek(topic) {
+            Some(route) => route.version() > used.version(),
+            None => used.placement.is_some(),
+        }
+    }
+
+    /// Returns the cached route of a job queue, if that has a home.
+    pub(crate) fn known_home(&self, queue: &str) -> Option<Arc<TopicRoute>> {
+        self.inner.topics.peek(queue).filter(|route| route.home().is_some())
+    }
+}
