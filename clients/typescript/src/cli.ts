@@ -7,6 +7,8 @@ import { resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { WORK } from "./brand.js";
 import { type Command, type CommandTarget, readCommand, USAGE } from "./command-line.js";
+import { isUnderNohup, listenToHangup, outlastTerminal } from "./hangup.js";
+import { tieToThisProcess } from "./worker/lifeline.js";
 import type { WorkOptions } from "./worker/options.js";
 import { listenToSignals } from "./worker/signals.js";
 
@@ -14,7 +16,7 @@ import { listenToSignals } from "./worker/signals.js";
 const EXIT_MS = 1000;
 
 interface BrandedQueue {
-  [WORK]: (queues: BrandedQueue[], options: WorkOptions) => Promise<void>;
+  [WORK]: (queues: BrandedQueue[], options: WorkOptions, hangup: AbortSignal) => Promise<void>;
 }
 
 function refuse(problem: string): never {
@@ -40,9 +42,10 @@ async function load({ path, name }: CommandTarget): Promise<BrandedQueue[]> {
 }
 
 async function work({ targets, options }: Command): Promise<void> {
+  const hangup = listenToHangup();
   const queues = [];
   for (const target of targets) queues.push(...(await load(target)));
-  await queues[0]?.[WORK](queues, options);
+  await queues[0]?.[WORK]([...new Set(queues)], options, hangup);
 }
 
 /** Node knows which files the application imports, so it does the watching. */
@@ -51,12 +54,19 @@ async function reload({ options }: Command): Promise<void> {
   // A restart would otherwise wait for the longest job.
   if (options.drainTimeoutMs === undefined) args.splice(1, 0, "--drain-timeout=0");
   const flags = [...process.execArgv, "--watch", "--watch-preserve-output"];
-  const watcher = spawn(process.execPath, [...flags, ...args], { stdio: "inherit" });
+  const watcher = spawn(process.execPath, [...flags, ...args], {
+    stdio: "inherit",
+    // Node's watcher would die with the terminal.
+    detached: isUnderNohup(),
+  });
+  if (watcher.pid !== undefined) tieToThisProcess(watcher, watcher.pid, "TERM");
+  listenToHangup().addEventListener("abort", () => watcher.kill("SIGTERM"));
   listenToSignals((signal) => watcher.kill(signal as NodeJS.Signals));
   const [code] = (await once(watcher, "exit")) as [number | null];
   process.exitCode = code ?? 1;
 }
 
+outlastTerminal();
 let command;
 try {
   command = readCommand(process.argv.slice(2));

@@ -131,6 +131,11 @@ function targetOf(options: ClientOptions, variables: Record<string, string | und
   if (!accessKey !== !secretKey) {
     throw new TypeError("give both accessKey and secretKey, or neither");
   }
+  // No header can carry these, so the server would never get to refuse them.
+  if (namespace && /[^\t -~\x80-\xff]/.test(namespace)) {
+    const advice = "check the option namespace, or WAYBILL_NAMESPACE";
+    throw new TypeError(`the namespace ${JSON.stringify(namespace)} is invalid; ${advice}`);
+  }
   // With this header, the server reports a missing queue instead of creating a plain topic.
   const headers: Record<string, string> = { "waybill-queue": "true" };
   if (accessKey) {

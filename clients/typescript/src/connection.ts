@@ -39,7 +39,8 @@ export class Connection {
     options: RequestOptions = {},
   ): Promise<Response> {
     const { method = "POST", waitMs = 0, signal } = options;
-    const { origin, prefix, headers } = this.target;
+    const { target } = this;
+    const { origin, prefix, headers } = target;
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       const parts: Buffer[] = [];
@@ -67,9 +68,10 @@ export class Connection {
         onResponseEnd() {
           signal?.removeEventListener("abort", abort);
           const text = Buffer.concat(parts).toString();
-          if (status !== 200) return reject(fromResponse(status, text));
+          if (status !== 200) return reject(fromResponse(status, text, target.isProven));
           try {
             resolve(JSON.parse(text) as Response);
+            target.isProven = true;
           } catch (error) {
             // A proxy may have cut the body short.
             reject(unreachable(origin, error));

@@ -75,7 +75,7 @@ export class Snooze extends Error {
 
 const STOP_CAUSES = {
   cancelled: "it was cancelled",
-  timeout: "it has reached its queue's job timeout or stall timeout",
+  timeout: "it has reached its job timeout or stall timeout",
   lost: "this worker has lost its lease",
   shutdown: "its worker is shutting down",
 };
@@ -107,7 +107,8 @@ export function serverTooOld(): Rejected {
   return new Rejected("SERVER_TOO_OLD", `the server is older than this library; ${advice}`);
 }
 
-export function fromResponse(status: number, body: string): WaybillError {
+/** `isProven` says that Waybill has responded at this endpoint before. */
+export function fromResponse(status: number, body: string, isProven = false): WaybillError {
   try {
     const { error } = JSON.parse(body) as { error: wire.Failure };
     if (typeof error.retryable === "boolean") {
@@ -116,11 +117,14 @@ export function fromResponse(status: number, body: string): WaybillError {
   } catch {
     // The response is a proxy's.
   }
+  // A proxy whose routes are being changed responds with 404 or the like for a moment.
+  const isOutage = isProven && status !== 413;
+  const advice = isOutage ? "check the proxy in front of it" : "check the endpoint";
   return fromFailure({
     code: status === 413 ? "PAYLOAD_TOO_LARGE" : "UNEXPECTED_RESPONSE",
     status,
-    message: `status ${status} is not from Waybill's port for clients; check the endpoint`,
-    retryable: status === 408 || status === 429 || status >= 500,
+    message: `status ${status} is not from Waybill's port for clients; ${advice}`,
+    retryable: isOutage || status === 408 || status === 429 || status >= 500,
   });
 }
 

@@ -15,6 +15,8 @@ export interface Target {
   prefix: string;
   headers: Record<string, string>;
   ca?: string;
+  /** Set once a call has succeeded, which proves that the endpoint is right. */
+  isProven?: boolean;
 }
 
 /** A connection that the caller has opened, and that is reset if it is given up. */
@@ -24,7 +26,7 @@ export interface OwnSocket {
 }
 
 export async function* readEvents<Event>(
-  { origin, prefix, headers, ca }: Target,
+  { origin, prefix, headers, ca, isProven }: Target,
   path: string,
   { body, signal, own }: { body?: object; signal?: AbortSignal; own?: OwnSocket },
 ): AsyncGenerator<Event, void> {
@@ -56,7 +58,7 @@ export async function* readEvents<Event>(
       request.on("response", resolve).on("error", reject).end(JSON.stringify(body));
     });
     if (response.statusCode !== 200) {
-      throw fromResponse(response.statusCode ?? 0, await text(response));
+      throw fromResponse(response.statusCode ?? 0, await text(response), isProven);
     }
     const events: Event[] = [];
     const parser = createParser({

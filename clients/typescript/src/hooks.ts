@@ -60,6 +60,20 @@ export function surroundSend<Result>(
   return surround(hooks, send, () => store(toProperties(send.metadata)));
 }
 
+/** The start hooks that run or have succeeded. Several queues may have the same one. */
+const begunStarts = new WeakMap<() => unknown, Promise<unknown>>();
+
+async function runOnce(hook: () => unknown): Promise<void> {
+  const running = begunStarts.get(hook) ?? Promise.resolve(hook());
+  begunStarts.set(hook, running);
+  try {
+    await running;
+  } catch (error) {
+    begunStarts.delete(hook);
+    throw error;
+  }
+}
+
 /** Work that is done once in a process, before its first job. */
 export class Starts {
   readonly #pending: (() => unknown)[] = [];
@@ -75,6 +89,6 @@ export class Starts {
   }
 
   async #runPending(): Promise<void> {
-    for (let hook; (hook = this.#pending[0]); this.#pending.shift()) await hook();
+    for (let hook; (hook = this.#pending[0]); this.#pending.shift()) await runOnce(hook);
   }
 }

@@ -217,8 +217,8 @@ export class Queue {
   }
 
   /** @internal */
-  get [WORK](): typeof work {
-    return work;
+  get [WORK](): typeof startWorker {
+    return startWorker;
   }
 
   /** @internal */

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { appendFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
-import { PACKAGE, range, standalone, until } from "./processes.js";
+import { PACKAGE, Process, range, standalone, until } from "./processes.js";
 import { failureOf, reaches, Scene } from "./scene.js";
 
 const server = await standalone();
@@ -26,12 +26,34 @@ function isAlive(pid: string): boolean {
   }
 }
 
-async function startHanging(scene: Scene) {
-  const run = await scene.queue.job("hang").send();
+/** A job that runs until the file `go` exists, and then writes to the standard output. */
+const WAIT = `
+  import { existsSync } from "node:fs";
+  import { setTimeout as sleep } from "node:timers/promises";
+  queue.job("wait", async (_, job) => {
+    job.progress(0, String(process.pid));
+    while (!existsSync("go")) await sleep(50, undefined, { signal: job.signal });
+    process.stdout.write("done");
+    await sleep(50);
+    return job.attempt;
+  });`;
+/** Runs its arguments in a terminal, which it closes when its own input ends. */
+const TERMINAL = `
+import os, pty, sys
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp(sys.argv[1], sys.argv[1:])
+sys.stdin.read()
+os.close(terminal)
+print("closed", flush=True)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))`;
+
+async function startHanging(scene: Scene, name = "hang") {
+  const run = await scene.queue.job(name).send();
   let pids: string[] = [];
   await until(async () => (pids = (await run.status()).progressText?.split(" ") ?? []).length);
   assert(pids.every(isAlive));
-  return { run, haveEnded: () => !pids.some(isAlive) };
+  return { run, pids, haveEnded: () => !pids.some(isAlive) };
 }
 
 describe("child processes", { concurrency: 4 }, () => {
@@ -104,6 +126,64 @@ describe("child processes", { concurrency: 4 }, () => {
     worker.child.kill("SIGKILL");
     await until(haveEnded);
   });
+
+  it("do not outlive a killed worker, even while they are frozen", async (t) => {
+    const scene = await Scene.open(t, server);
+    const code = `${HANG} await queue.work({ processes: 1 });`;
+    const worker = scene.start(scene.application(code), ["app.mjs"]);
+    const { pids, haveEnded } = await startHanging(scene);
+    for (const pid of pids) process.kill(Number(pid), "SIGSTOP");
+    t.after(() => pids.filter(isAlive).forEach((pid) => process.kill(Number(pid), "SIGKILL")));
+    worker.child.kill("SIGKILL");
+    await until(haveEnded);
+  });
+
+  it("report an uncaught error, and charge it to no later job", async (t) => {
+    const scene = await Scene.open(t, server, { retries: 0 });
+    const code = `
+      const fail = {
+        throw(text) { throw new RangeError(text); },
+        async reject(text) { throw new RangeError(text); },
+      };
+      let hasNext = false;
+      queue.job("own", ({ how }) => new Promise(() => setTimeout(() => fail[how]("my own"))));
+      queue.job("leave", ({ how }) => void setInterval(() => hasNext && fail[how]("left over"), 10));
+      queue.job("next", (_, job) => {
+        hasNext = true;
+        return globalThis.hasLeftover ? new Promise(() => {}) : job.attempt;
+      });
+      queue.aroundJob((job, next) => {
+        globalThis.hasLeftover ||= job.function === "leave";
+        return next();
+      });
+      await queue.work({ processes: 1 });`;
+    const worker = scene.start(scene.application(code), ["app.mjs"]);
+    const own = scene.queue.job<{ how: string }>("own");
+    const leave = scene.queue.job<{ how: string }>("leave");
+    const next = scene.queue.job("next");
+    for (const how of ["throw", "reject"]) {
+      const { error = "" } = await failureOf(await own.send({ how }));
+      assert.match(error, /exited with code 1 after an uncaught RangeError: my own\n +at /);
+      await (await leave.send({ how })).result();
+      assert.equal(await (await next.send()).result(), 1);
+    }
+    await worker.stop();
+    assert.equal(worker.log.match(/after an earlier job's error/g)?.length, 2);
+  });
+
+  for (const options of ["", "processes: 1"]) {
+    it(`run a start hook of several queues once, as work({${options}}) does`, async (t) => {
+      const scene = await Scene.open(t, server);
+      const code = `
+        const queues = [queue, new Queue(queue.name + "-b"), new Queue(queue.name + "-c")];
+        const load = () => console.log("loaded");
+        for (const each of queues) each.onStart(load);
+        queue.job("one", () => 1);
+        await work(queues, { maxJobs: 1, ${options} });`;
+      await scene.queue.job("one").send();
+      assert.equal(await scene.start(scene.application(code), ["app.mjs"]).succeeds(), "loaded\n");
+    });
+  }
 
   it("cost a crash one job, whose error names the signal", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0 });
@@ -246,6 +326,44 @@ describe("the command", { concurrency: 4 }, () => {
     } finally {
       await worker.stop();
     }
+  });
+
+  it("leaves no worker if it is killed under --reload", async (t) => {
+    const scene = await Scene.open(t, server);
+    const command = scene.start(scene.application(WAIT), [COMMAND, "app.mjs", "--reload"]);
+    const { haveEnded } = await startHanging(scene, "wait");
+    // The output closes only when Node's watcher has ended too.
+    await command.kill();
+    await until(haveEnded);
+  });
+
+  for (const launcher of ["env", "nohup"]) {
+    it(`finishes its job when the terminal of ${launcher} is closed`, async (t) => {
+      const scene = await Scene.open(t, server);
+      const folder = scene.application(WAIT);
+      const args = ["-c", TERMINAL, launcher, process.execPath, COMMAND, "app.mjs"];
+      const terminal = new Process("python3", args, { WAYBILL_ENDPOINT: scene.endpoint }, folder);
+      const { run, pids } = await startHanging(scene, "wait");
+      t.after(() => pids.filter(isAlive).forEach((pid) => process.kill(Number(pid), "SIGKILL")));
+      terminal.child.stdin?.end();
+      await terminal.prints("closed");
+      process.kill(Number(pids[0]), "SIGHUP");
+      writeFileSync(join(folder, "go"), "");
+      assert.equal(await run.result(), 1);
+      if (launcher === "nohup") {
+        await reaches(await scene.sameQueue().job("wait").send(), "succeeded");
+        process.kill(Number(pids[0]), "SIGTERM");
+      }
+      await terminal.succeeds();
+    });
+  }
+
+  it("refuses a namespace that no request can carry", async (t) => {
+    const scene = await Scene.open(t, server);
+    const variables = { WAYBILL_NAMESPACE: "one\r" };
+    const command = scene.start(scene.application(""), [COMMAND, "app.mjs"], variables);
+    assert.equal((await command.closed)[0], 1);
+    assert.match(command.log, /the namespace "one\\r" is invalid/);
   });
 
   it("explains a mistake, and exits with 2", async (t) => {

@@ -37,8 +37,9 @@ export class Scene {
   readonly queue: Queue;
   /** Runs once the server has responded. If it returns true, the response is lost. */
   loses: (exchange: Exchange) => boolean | Promise<boolean> = () => false;
-  /** If it returns true, the proxy responds with 502, and the server sees nothing. */
+  /** If it returns true, the proxy responds with `refusal`, and the server sees nothing. */
   refuses: (exchange: Exchange) => boolean = () => false;
+  refusal = 502;
   readonly #exchanges: Exchange[] = [];
   readonly #stops: (() => Promise<void>)[] = [];
 
@@ -187,7 +188,7 @@ export class Scene {
     const exchange = { path, body: await text(from), response };
     this.#exchanges.push(exchange);
     if (response.destroyed || this.refuses(exchange)) {
-      return void response.writeHead(502).end("Bad Gateway");
+      return void response.writeHead(this.refusal).end("<html>The proxy has failed</html>");
     }
     const upstream = request(`http://${this.server.endpoint}${path}`, {
       method,

@@ -44,6 +44,21 @@ describe("a schedule", { concurrency: 4 }, () => {
     await assert.rejects(schedules.run("digest:7"), { code: "SCHEDULE_NOT_FOUND" });
   });
 
+  it("keeps the days that a range to SUN had in release 0.4.0", async (t) => {
+    const scene = await Scene.open(t, server);
+    const call = scene.queue.job("report", () => 1).call();
+    scene.queue.schedule("0 0 * * SUN-SUN", call, { name: "weekly" });
+    scene.queue.schedule("0 0 * * 0-SUN", call, { name: "daily" });
+    scene.work();
+    const daysOf = async (name: string) => {
+      await until(() => scene.queue.schedules.get(name).catch(() => undefined));
+      return (await scene.queue.schedules.get(name))?.next.map((time) => time.getUTCDay()) ?? [];
+    };
+    assert.deepEqual(await daysOf("weekly"), [0, 0, 0]);
+    const [first = 0, ...rest] = await daysOf("daily");
+    assert.deepEqual(rest, [(first + 1) % 7, (first + 2) % 7]);
+  });
+
   it("sends one job for a run whose response is lost", async (t) => {
     const scene = await Scene.open(t, server);
     await scene.queue.schedules.put("once", DAILY, scene.queue.job("report", () => 1).call());

@@ -20,7 +20,15 @@ export type ToChild =
   | { waybill: "stop"; reason: Stopped["reason"] }
   | { waybill: "exit" };
 
+/** An uncaught error, which is about to end a child. */
+export interface Crash {
+  error: string;
+  /** It stems from a timer or the like that an earlier job has left behind. */
+  isLeftover: boolean;
+}
+
 export type FromChild =
   | { waybill: "ready" }
+  | ({ waybill: "crash" } & Crash)
   | { waybill: "failed"; error: string }
   | { waybill: "outcome"; outcome?: Outcome; wasStopped?: boolean; memory?: number };

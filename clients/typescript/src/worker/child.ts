@@ -1,8 +1,10 @@
 // A worker's child process. It runs one job at a time, and the worker receives and reports.
 import { Delivery, type ServedQueue, type Source } from "../delivery.js";
+import { runningJob } from "../depth.js";
 import { describeError } from "../failure.js";
 import { newReports, type Outcome } from "../reports.js";
 import { globals, TEST_SERVER } from "../test-endpoint.js";
+import type * as wire from "../wire.js";
 import { ASSIGNMENT, type Assignment, type FromChild, type ToChild } from "./child-messages.js";
 import { Keeper } from "./keeper.js";
 import { listenToSignals } from "./signals.js";
@@ -37,6 +39,8 @@ export async function serve(
   const keeper = Keeper.join(onError);
   keeper.follow(supervisor);
   await keeper.started;
+  // The worker has reached the server before it has started this process.
+  for (const { queue } of queues) queue.connection.target.isProven = true;
   try {
     for (const { definitions } of queues) await definitions.starts.run();
   } catch (error) {
@@ -56,9 +60,17 @@ export async function serve(
 
 function runJobs(sources: Source[], tellsMemory: boolean): Promise<void> {
   let delivery: Delivery | undefined;
+  let message: wire.Received | undefined;
+  // Unlike a handler, a monitor leaves it to Node and the application whether the process ends.
+  process.on("uncaughtExceptionMonitor", (error) => {
+    const origin = runningJob.getStore();
+    const isLeftover = origin !== undefined && origin !== message;
+    tell({ waybill: "crash", error: describeError(error), isLeftover });
+  });
   const report = (outcome: Outcome | undefined) => {
     const wasStopped = delivery?.wasStopped;
     delivery = undefined;
+    message = undefined;
     tell({
       waybill: "outcome",
       outcome,
@@ -69,7 +81,8 @@ function runJobs(sources: Source[], tellsMemory: boolean): Promise<void> {
   return new Promise((resolve) => {
     const onOrder = (order: ToChild | undefined) => {
       if (order?.waybill === "job") {
-        delivery = new Delivery(sources[order.queue] as Source, order.message);
+        message = order.message;
+        delivery = new Delivery(sources[order.queue] as Source, message);
         delivery.run().then(report, (error) => report(["nack", { error: describeError(error) }]));
       } else if (order?.waybill === "stop") {
         delivery?.stop(order.reason);

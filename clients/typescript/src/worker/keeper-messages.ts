@@ -21,6 +21,8 @@ export interface SessionTerms {
     forMs: number;
     pingMs?: number;
   };
+  /** Has 1 while the worker has jobs, so that the thread sees it even if one of them blocks. */
+  hasJobs: Int32Array;
   close: { method: "POST" | "DELETE"; path: string; body: object };
 }
 

@@ -34,6 +34,7 @@ export function bySession(sources: readonly Source[]): Source[][] {
 export interface SessionOptions {
   name: string;
   concurrency: number;
+  hasJobs: SessionTerms["hasJobs"];
   onEvent: (event: SessionEvent) => void;
 }
 
@@ -49,7 +50,7 @@ export class Session {
   readonly #hold: Hold;
 
   constructor(keeper: Keeper, sources: readonly Source[], options: SessionOptions) {
-    const { name, concurrency, onEvent } = options;
+    const { name, concurrency, hasJobs, onEvent } = options;
     this.sources = new Map(sources.map((source) => [source.queue.name, source]));
     this.first = (sources[0] as Source).queue;
     this.#name = name;
@@ -63,6 +64,7 @@ export class Session {
       target: this.first.connection.target,
       path,
       body: { session: name, queues, concurrency, handles: true, forMs: streamMs(), pingMs },
+      hasJobs,
       close: this.#close,
     };
     this.#hold = keeper.hold(terms, onEvent);

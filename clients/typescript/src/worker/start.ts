@@ -15,10 +15,13 @@ export interface Workable {
 export async function startWorker(
   queues: readonly Workable[],
   options: WorkOptions,
+  hangup?: AbortSignal,
 ): Promise<void> {
   const config = configOf(options);
   const assignment = readAssignment();
-  if (!assignment) return new Worker(checked(queues.map(({ served }) => served)), config).run();
+  if (!assignment) {
+    return new Worker(checked(queues.map(({ served }) => served)), config).run(hangup);
+  }
   const names = queues.map(({ name }) => name);
   // A script may start several workers. The others run in the parent or in children of their own.
   if (isServing || names.join() !== assignment.queues.join()) return idle();

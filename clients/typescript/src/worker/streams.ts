@@ -12,7 +12,7 @@ type StreamEvent = SessionEvent | { event: "ping" };
 
 /** Keeps a stream open until the signal aborts. */
 export async function holdStreams(
-  { target, path, body }: SessionTerms,
+  { target, path, body, hasJobs }: SessionTerms,
   signal: AbortSignal,
   onEvent: (event: SessionEvent) => void,
 ): Promise<void> {
@@ -36,19 +36,27 @@ export async function holdStreams(
   // The next stream overlaps the last third of this one.
   const holdMs = (body.forMs * 2) / 3 - RETRY_MS;
   const readyMs = Math.min(READY_MS, holdMs);
+  // A NAT may drop a connection silently, and the ping with it. Half of the ping's time is then
+  // left for the next stream.
+  const lookMs = (body.pingMs ?? Infinity) / 2;
   while (!signal.aborted) {
+    const openedAt = performance.now();
     let isReady = false;
     let isPinged = false;
-    const reading = new Promise<void>((resolve) => {
+    const reading = new Promise<true>((resolve) => {
       const onPing = () => {
         isPinged = true;
-        resolve();
+        resolve(true);
       };
-      void readStream(() => (isReady = true), onPing).then(resolve);
+      void readStream(() => (isReady = true), onPing).then(() => resolve(true));
     });
     // If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
     await Promise.race([reading, pause(readyMs)]);
-    if (isReady) await Promise.race([reading, pause(holdMs - readyMs)]);
+    for (let ageMs = lookMs; isReady; ageMs += lookMs) {
+      const leftMs = openedAt + Math.min(ageMs, holdMs) - performance.now();
+      const isOver = await Promise.race([reading, pause(Math.max(leftMs, 0))]);
+      if (isOver || ageMs >= holdMs || Atomics.load(hasJobs, 0)) break;
+    }
     if (!isPinged) await pause(RETRY_MS);
   }
 }

@@ -6,14 +6,22 @@ import { Stopped, WaybillError } from "../errors.js";
 import type { Outcome } from "../reports.js";
 import { globals, TEST_SERVER } from "../test-endpoint.js";
 import type * as wire from "../wire.js";
-import { ASSIGNMENT, type Assignment, type FromChild, type ToChild } from "./child-messages.js";
-import { CLEANUP_MS } from "./limits.js";
+import {
+  ASSIGNMENT,
+  type Assignment,
+  type Crash,
+  type FromChild,
+  type ToChild,
+} from "./child-messages.js";
+import { tieToThisProcess } from "./lifeline.js";
+import { CLEANUP_MS, RELEASE } from "./limits.js";
 import type { ChildConfig } from "./options.js";
 import { killGroup, mayHaveSubprocesses } from "./process-group.js";
 import type { Attempt, Runner } from "./runner.js";
 
 /** Code that crashes right after its start must not keep a core busy. */
 const RESTART_MS = 1000;
+const SLOW_START_MS = 30_000;
 /** These options of Node choose what it runs, so a child must not inherit them. */
 const SCRIPT_OPTIONS = /^(-e|-p|-pe|--eval|--print|--input-type)(=|$)/;
 
@@ -23,6 +31,7 @@ interface Child {
   jobs: number;
   exited: Promise<void>;
   stopped?: Stopped;
+  crash?: Crash;
   /** Ends the running attempt. */
   resolve?: (outcome: Outcome | undefined) => void;
 }
@@ -127,6 +136,23 @@ export class Supervisor implements Runner {
     const child: Child = { process: started, state: "loading", jobs: 0, exited };
     this.#children.add(child);
     started.on("message", (message) => this.#onMessage(child, message as FromChild));
+    // The child's keeper follows this process too, but not while the child is loading or frozen.
+    if (started.pid !== undefined) tieToThisProcess(started, -started.pid, "KILL");
+    this.#watchStart(child);
+  }
+
+  /** A start has no limit, since a model may load for long. But one that hangs costs a slot. */
+  #watchStart(child: Child): void {
+    let waitedMs = 0;
+    const timer = setInterval(() => {
+      if (child.state !== "loading") return clearInterval(timer);
+      waitedMs += SLOW_START_MS;
+      this.listener.log(
+        `has waited ${waitedMs / 1000} s for its process ${child.process.pid} to start, ` +
+          "which takes no job until its imports and onStart hooks have ended",
+      );
+    }, SLOW_START_MS).unref();
+    void child.exited.then(() => clearInterval(timer));
   }
 
   #onMessage(child: Child, message: FromChild | undefined): void {
@@ -137,7 +163,11 @@ export class Supervisor implements Runner {
     } else if (message?.waybill === "failed") {
       this.#failStart(message.error);
       kill(child);
+    } else if (message?.waybill === "crash") {
+      child.crash = message;
     } else if (message?.waybill === "outcome") {
+      // The application has handled any uncaught error.
+      child.crash = undefined;
       child.resolve?.(message.outcome);
       child.resolve = undefined;
       if (child.state !== "busy") return;
@@ -153,12 +183,10 @@ export class Supervisor implements Runner {
   }
 
   #onExit(child: Child, end: string): void {
-    const { state, stopped } = child;
+    const { state } = child;
     kill(child);
     this.#children.delete(child);
-    child.resolve?.(
-      stopped ? outcomeOfStop(stopped) : ["nack", { error: `the job's process ${end}` }],
-    );
+    child.resolve?.(this.#outcomeOfExit(child, end));
     if (state === "loading") {
       this.#failStart(`it ${end} before ${this.#script} called work() with the same queues`);
     } else if (state === "idle") {
@@ -169,6 +197,16 @@ export class Supervisor implements Runner {
       this.#spawn();
     }
     this.listener.onChange();
+  }
+
+  #outcomeOfExit({ stopped, crash }: Child, end: string): Outcome | undefined {
+    if (stopped) return outcomeOfStop(stopped);
+    if (crash?.isLeftover) {
+      this.listener.log(`releases a job whose process ${end} after an earlier job's error`);
+      return ["nack", RELEASE];
+    }
+    const cause = crash ? ` after an uncaught ${crash.error}` : "";
+    return ["nack", { error: `the job's process ${end}${cause}` }];
   }
 
   #failStart(problem: string): void {

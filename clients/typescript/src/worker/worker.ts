@@ -9,7 +9,7 @@ import { pause, TIMER_MS_MAX } from "../time.js";
 import type * as wire from "../wire.js";
 import type { SessionEvent } from "./keeper-messages.js";
 import { Keeper } from "./keeper.js";
-import { CLEANUP_MS, STUCK } from "./limits.js";
+import { CLEANUP_MS, RELEASE, STUCK } from "./limits.js";
 import type { Config } from "./options.js";
 import { type Receive, Receives } from "./receives.js";
 import { type Attempt, LocalRunner, type Runner } from "./runner.js";
@@ -26,7 +26,6 @@ const REFRESH_INTERVAL_MS = 300_000;
 const FIRST_LIST_MS = 1000;
 const IDLE_WAIT_MS_MIN = 100;
 const JOB_TIMEOUT_PROPERTY = "WAYBILL_JOB_TIMEOUT_MS";
-const RELEASE: Outcome = ["nack", { count: false, delayMs: 0 }];
 
 /** A job that counts towards the concurrency. */
 interface RunningJob {
@@ -56,6 +55,7 @@ export class Worker {
   /** Those of the hung jobs that have also outlasted their grace, and may never return. */
   readonly #stuck = new Set<RunningJob>();
   readonly #disconnected = new Set<Session>();
+  readonly #hasJobs = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   #keeper?: Keeper;
   #runner?: Runner;
   #state: "starting" | "working" | "draining" | "stopping" = "starting";
@@ -81,9 +81,11 @@ export class Worker {
     this.#receives = new Receives(this.#groups.length, config.concurrency);
   }
 
-  async run(): Promise<void> {
+  /** `hangup` asks for a drain, and never counts as a second signal. */
+  async run(hangup?: AbortSignal): Promise<void> {
     const { signal, drainTimeoutMs } = this.config;
-    if (signal?.aborted) return;
+    if (signal?.aborted || hangup?.aborted) return;
+    hangup?.addEventListener("abort", () => this.#drain());
     let first: { cause: unknown; at: number } | undefined;
     const onSignal = (cause: unknown) => {
       if (!first && !signal && this.#running.size > 0 && drainTimeoutMs > 0) {
@@ -181,6 +183,7 @@ export class Worker {
     const session: Session = new Session(keeper, sources, {
       name: this.#sessionName(index),
       concurrency: this.config.concurrency,
+      hasJobs: this.#hasJobs,
       onEvent: (event) => this.#onEvent(session, event),
     });
     this.#sessions.push(session);
@@ -275,9 +278,11 @@ export class Worker {
     this.#isPlanned = true;
     process.nextTick(() => {
       this.#isPlanned = false;
+      const hasJobs = this.#running.size + this.#unsettled > this.#hung.size;
+      if (!hasJobs) this.#hasJobs[0] = 0;
       if (this.#state === "starting") return;
       if (this.#state === "working") this.#work();
-      else if (this.#running.size + this.#unsettled === this.#hung.size) this.#finish();
+      else if (!hasJobs) this.#finish();
     });
   }
 
@@ -318,6 +323,7 @@ export class Worker {
     // A new job may block or kill the process, and must not take a finished one with it.
     if (earlierAck && this.#unsettled > 0) await atMost(REPORT_WAIT_MS, earlierAck);
     this.#receives.end(receive, messages.length, performance.now());
+    if (messages.length > 0) this.#hasJobs[0] = 1;
     for (const message of messages) void this.#process(session, message);
     this.#plan();
   }
@@ -332,7 +338,7 @@ export class Worker {
     this.#running.add(job);
     if (attempt) this.#begunJobs++;
     try {
-      const outcome = attempt ? await attempt.run() : RELEASE;
+      const outcome: Outcome | undefined = attempt ? await attempt.run() : ["nack", RELEASE];
       if (outcome?.[0] === "ack") this.#lastAck = this.#report(source, message, outcome);
       // The server should know of a failure before it chooses this worker's next job.
       else if (outcome) await atMost(REPORT_WAIT_MS, this.#report(source, message, outcome));
