@@ -1,0 +1,1 @@
+"""The kit that checks a library in any language."""

@@ -1,0 +1,371 @@
+"""The rules of clients/README.md. No case knows its library. Each gets a `Trial`."""
+
+import json
+import time
+
+HOUR_MS = 3_600_000
+TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
+TRACE = f"00-{TRACE_ID}-b7ad6b7169203331-01"
+CASES = {}
+
+
+def case(function):
+    CASES[function.__name__] = function
+    return function
+
+
+def begin(trial, *steps, value=None, **variables):
+    """Returns a job that has begun, and its worker."""
+    trial.create()
+    job = trial.send(*steps, value=value)
+    worker = trial.work(**variables)
+    trial.event("begin", job)
+    return job, worker
+
+
+# Sending
+
+
+@case
+def options(trial):
+    """The first send creates the queue, and each option reaches the server."""
+    caller = trial.caller()
+    own = {"tenant": "acme", "priority": 7, "retries": 0, "metadata": {"request": "r-ü"}}
+    job = caller.send(value=17, id="a/b ü?", **own)["id"]
+    assert job == "a/b ü?"
+    assert caller.ask("status", id=job) == {"state": "waiting", "attempts": 0}
+    delayed = caller.send(delayMs=HOUR_MS)["id"]
+    assert caller.ask("status", id=delayed)["state"] == "scheduled"
+
+    [message] = trial.group("receive", {"max": 2})["messages"]
+    assert (message["messageId"], message["tag"], message["priority"]) == (job, "script", 7)
+    assert json.loads(message["body"])["value"] == 17 and message["lastAttempt"]
+    assert message["properties"]["tenant"] == "acme"
+    assert message["properties"]["waybill-meta-request"] == "r-ü"
+
+
+@case
+def order_key(trial):
+    trial.create(ordered=True)
+    caller = trial.caller()
+    first = caller.send(orderKey="cart")["id"]
+    caller.send(orderKey="cart")
+    [message] = trial.group("receive", {"max": 2})["messages"]
+    assert (message["messageId"], message["messageGroup"]) == (first, "cart")
+
+
+@case
+def duplicates(trial):
+    caller = trial.caller()
+    assert caller.send(id="same") == caller.send(id="same") == {"id": "same"}
+    assert caller.send(uniqueKey="key") == caller.send(uniqueKey="key")
+    assert trial.count("waiting") == 2
+    trial.send(tag="other", messageId="taken", uniqueKey="theirs")
+    conflict = {"error": "rejected", "code": "KEY_CONFLICT"}
+    assert caller.send(id="taken") == caller.send(uniqueKey="theirs") == conflict
+
+
+@case
+def lost_send(trial):
+    caller = trial.caller()
+    kinds = ("lose response", "lose request", "refuse")
+    for kind in kinds:
+        fault = trial.proxy.plan(kind, "/messages")
+        assert trial.status(caller.send()["id"])["state"] == "waiting" and fault.has_struck
+    assert trial.count("waiting") == len(kinds), "a send was stored twice"
+
+
+@case
+def deleted_queue(trial):
+    """A queue that is gone comes back as a job queue, and not as a plain topic."""
+    caller = trial.caller()
+    caller.send()
+    trial.scene.admin(f"queue delete {trial.queue} --force")
+    job = caller.send()["id"]
+    assert trial.request("GET", f"queues/{trial.queue}")["counts"]["waiting"] == 1
+    assert trial.status(job)["state"] == "waiting"
+
+
+@case
+def ends(trial):
+    """A caller learns each end of a job, also through a lost response."""
+    trial.create()
+    caller = trial.caller()
+
+    def settle(verb, fields):
+        [message] = trial.group("receive", {})["messages"]
+        trial.request("POST", f"leases/{message['receiptHandle']}/{verb}", fields)
+
+    job = trial.send()
+    fault = trial.proxy.plan("lose response", "/groups/", "succeeded")
+    caller.tell("result", id=job)
+    settle("ack", {"result": '{"size": 3}'})
+    assert caller.answer() == {"value": {"size": 3}} and fault.has_struck
+    assert caller.ask("cancel", id=job) == {"cancelled": False}
+
+    for fields, value in (({"result": "not JSON"}, "not JSON"), ({}, None)):
+        job = trial.send()
+        settle("ack", fields)
+        answer = caller.ask("result", id=job)
+        assert "error" not in answer and answer.get("value") == value
+
+    job = trial.send()
+    settle("nack", {"retry": False, "error": "no"})
+    assert caller.ask("result", id=job) == {"error": "failed", "state": "failed"}
+
+    job = trial.send()
+    settle("nack", {"count": False, "delayMs": HOUR_MS})
+    assert caller.ask("status", id=job)["state"] == "snoozed"
+    assert caller.ask("cancel", id=job) == {"cancelled": True}
+    assert caller.ask("result", id=job) == {"error": "failed", "state": "cancelled"}
+
+    for action in ("result", "status", "cancel"):
+        assert caller.ask(action, id="nobody") == {"error": "not-found"}
+
+
+# Working
+
+
+@case
+def outcomes(trial):
+    trial.create()
+    steps = ("error", "crash", "fail", "retry-after", "snooze", "huge")
+    jobs = {step: trial.send(step, retries=1) for step in steps}
+    trial.work(len(steps))
+    for step, message in (("error", "an error"), ("crash", "a crash")):
+        assert message in trial.reaches(jobs[step], "failed")["error"]
+        begins = trial.events("begin", jobs[step])
+        assert [(line["attempt"], line["lastAttempt"]) for line in begins] == [(1, 0), (2, 1)]
+    assert "a failure" in trial.reaches(jobs["fail"], "failed")["error"]
+    trial.reaches(jobs["huge"], "failed")
+    assert not trial.reaches(jobs["retry-after"], "retrying").get("snoozed")
+    assert trial.reaches(jobs["snooze"], "retrying").get("snoozed"), "a snooze used an attempt"
+    # The queue's own delay has passed by now, since two other jobs had their retries.
+    assert trial.result(trial.send(value=1)) == 1
+    for step in ("fail", "huge", "retry-after", "snooze"):
+        assert trial.attempts(jobs[step]) == [1], step
+
+
+@case
+def bad_jobs(trial):
+    """Bad arguments fail their job. An unknown function or argument is left to newer workers."""
+    trial.create()
+    invalid = [trial.send(body=body) for body in ({"steps": 7}, "not JSON", [1])]
+    invalid.append(trial.send(body=None, bodyBase64="/w=="))
+    newer = [trial.send(tag="newer"), trial.send(tag=None), trial.send(body={"steps": [], "x": 1})]
+    trial.work()
+    for job in invalid:
+        assert trial.reaches(job, "failed")["attempts"] == 1
+    for job in newer:
+        assert trial.reaches(job, "retrying").get("unknownSince")
+    assert trial.result(trial.send(value=1)) == 1
+    assert len(trial.events("begin")) == 1
+
+
+@case
+def context(trial):
+    """A job sees what its sender has attached, and passes its trace and its depth on."""
+    trial.create()
+    properties = {"waybill-meta-request": "r-17", "waybill-tick": "2027-03-28T01:00:00Z"}
+    properties |= {"traceparent": TRACE, "waybill-depth": "2"}
+    job = trial.send("send", value=5, tenant="acme", properties=properties)
+    trial.work()
+    child = trial.result(job)
+    seen = trial.event("begin", job)
+    assert (seen["tenant"], seen["metadata"]) == ("acme", {"request": "r-17"})
+    assert seen["tickMs"] == 1_806_195_600_000
+    assert trial.result(child) == 5
+    message = trial.status(child)["message"]
+    assert message["properties"]["waybill-depth"] == "3"
+    assert TRACE_ID in message["properties"].get("traceparent", "")
+
+
+@case
+def checkpoints(trial):
+    trial.create()
+    old = trial.send("fail")
+    [message] = trial.group("receive", {})["messages"]
+    envelope = {"$waybill": {"unknownSince": 1}, "value": {"saved": "old"}}
+    snooze = {"count": False, "delayMs": 0, "checkpoint": envelope}
+    trial.request("POST", f"leases/{message['receiptHandle']}/nack", snooze)
+    job = trial.send("save", "error", value=[1])
+    trial.work()
+    assert trial.result(old) == "old"
+    assert trial.result(job) == [1] and trial.attempts(job) == [1, 2]
+
+    job = trial.send("save", "progress", "wait", value=2)
+    progress = trial.until("the job has progress", lambda: trial.status(job).get("progress"))
+    assert (progress["fraction"], progress["text"]) == (0.5, "half")
+    assert json.loads(trial.status(job)["checkpoint"]) == {"saved": 2}
+
+
+@case
+def lost_receive(trial):
+    trial.create()
+    fault = trial.proxy.plan("lose response", "/receive", "receiptHandle")
+    job = trial.send()
+    trial.work()
+    assert trial.reaches(job, "succeeded")["attempts"] == 1
+    assert fault.has_struck and trial.attempts(job) == [1]
+
+
+@case
+def lost_reports(trial):
+    trial.create()
+    kinds = ("lose request", "refuse", "lose response")
+    calls = ("/extend", "/nack", "/ack")
+    faults = [trial.proxy.plan(kind, call) for call in calls for kind in kinds]
+    job = trial.send("save", "error", value="saved")
+    trial.work()
+    assert trial.result(job) == "saved"
+    assert trial.result(trial.send(value=1)) == 1
+    assert trial.attempts(job) == [1, 2] and all(fault.has_struck for fault in faults)
+
+
+@case
+def free_slots(trial):
+    """A worker fills its slots from all its queues, and asks for no more."""
+    second = f"{trial.queue}-second"
+    jobs = {}
+    for queue in (trial.queue, second):
+        trial.create(queue)
+        jobs |= {trial.send("wait", value=queue, queue=queue): queue for _ in range(2)}
+    trial.work(3, [second])
+    trial.until("three jobs begin", lambda: len(trial.events("begin")) >= 3)
+    trial.scene.let_pass(1)
+    states = sorted(trial.status(job, queue)["state"] for job, queue in jobs.items())
+    assert states == ["running", "running", "running", "waiting"], "a job has no slot"
+    trial.open_gate()
+    for job, queue in jobs.items():
+        assert trial.result(job, queue) == queue
+
+
+@case
+def cancelled(trial):
+    job, _ = begin(trial, "wait")
+    trial.group(f"jobs/{job}/cancel", {})
+    assert trial.event("stopped", job)["reason"] == "cancelled"
+    assert trial.result(trial.send(value=1)) == 1
+
+
+@case
+def stop_overtakes(trial):
+    """The stop arrives before its job, and must still free the only slot."""
+    trial.create()
+    fault = trial.proxy.plan("delay", "/receive", "receiptHandle")
+    job = trial.send("wait")
+    trial.work()
+    trial.until("the job is on its way", lambda: fault.has_struck)
+    trial.group(f"jobs/{job}/cancel", {})
+    trial.until("the stop has passed", lambda: b"cancelled" in trial.proxy.responses)
+    fault.release.set()
+    assert trial.result(trial.send(value=1)) == 1
+
+
+@case
+def timed_out(trial):
+    trial.create(jobTimeoutMs=10_000, retries=0)
+    job = trial.send("wait")
+    trial.work()
+    assert trial.event("stopped", job)["reason"] == "timeout"
+    trial.reaches(job, "failed")
+
+
+@case
+def drains(trial):
+    job, worker = begin(trial, "wait")
+    worker.terminate()
+    trial.scene.let_pass(3)
+    later = trial.send()
+    assert worker.poll() is None and not trial.events("stopped"), "the job was not finished"
+    trial.open_gate()
+    assert trial.exit_code(worker) == 0
+    assert trial.status(job)["state"] == "succeeded"
+    assert trial.status(later)["state"] == "waiting" and not trial.attempts(later)
+
+
+@case
+def idle_exit(trial):
+    """A job that meets the last receive of a worker returns without using an attempt."""
+    job, worker = begin(trial)
+    trial.result(job)
+    fault = trial.proxy.plan("delay", "/receive", "receiptHandle")
+    job = trial.send()
+    trial.until("the job is on its way", lambda: fault.has_struck)
+    worker.terminate()
+    assert trial.exit_code(worker) == 0
+    [message] = trial.until("the job returns", lambda: trial.group("receive", {})["messages"])
+    assert message["deliveryAttempt"] == 1, "the session was not closed"
+
+
+@case
+def killed(trial):
+    job, worker = begin(trial, "save", "wait", value="saved", WAYBILL_ENDPOINT=trial.server)
+    trial.until("the job has saved", lambda: trial.status(job).get("checkpoint"))
+    worker.kill()
+    trial.work()
+    assert trial.result(job) == "saved" and len(trial.attempts(job)) == 2
+
+
+@case
+def keeps_its_job(trial):
+    """A job outlasts broken connections, and then its worker's next stream too."""
+    job, _ = begin(trial, "wait")
+    trial.proxy.cut()
+    # A stream with a job ends after 13 s, and the server then waits for up to 7 s.
+    end = time.monotonic() + 21
+    while time.monotonic() < end:
+        assert not trial.group("receive", {"waitMs": 1000})["messages"], "the job has moved"
+    trial.open_gate()
+    assert trial.reaches(job, "succeeded")["attempts"] == 1 and trial.attempts(job) == [1]
+
+
+@case
+def server_away(trial):
+    """A worker may start before its server, and a job may end while that is away."""
+    trial.create()
+    job = trial.send("wait", "save")
+    trial.proxy.refuse()
+    worker = trial.work()
+    trial.scene.let_pass(3)
+    trial.proxy.listen()
+    trial.event("begin", job)
+    trial.proxy.refuse()
+    trial.open_gate()
+    trial.scene.let_pass(1)
+    trial.proxy.listen()
+    trial.result(job)
+    assert trial.result(trial.send(value=1)) == 1 and worker.poll() is None
+
+
+# Joins and schedules
+
+
+@case
+def joins(trial):
+    """A parent frees the only slot for its children, and fails with a child that has failed."""
+    trial.create()
+    fault = trial.proxy.plan("lose response", "/joins/", "waiting")
+    # More than one request takes.
+    values = [*range(3), *(letter * 300_000 for letter in "abc")]
+    parent = trial.send("gather", value=[{"steps": [], "value": value} for value in values])
+    empty = trial.send("gather", value=[])
+    failing = trial.send("gather", value=[{"steps": []}, {"steps": ["fail"]}])
+    trial.work()
+    assert trial.result(parent) == values and fault.has_struck
+    assert set(trial.attempts(parent)) == {1}
+    assert all(trial.attempts(f"{parent}/parts/{index}") == [1] for index in range(len(values)))
+    assert trial.result(empty) == []
+    status = trial.reaches(failing, "failed")
+    assert status["attempts"] == 1 and "a failure" in status["error"]
+
+
+@case
+def schedules(trial):
+    trial.create()
+    trial.work(PROBE_CRON="0 0 29 2 *")
+    path = f"queues/{trial.queue}/schedules/script"
+    schedule = trial.until("the server has the schedule", lambda: trial.request("GET", path))
+    assert (schedule["cron"], schedule["owner"]) == ("0 0 29 2 *", "code")
+    assert trial.result(trial.request("POST", f"{path}/run", {})["messageId"]) == "tick"
+    assert trial.exit_code(trial.work(PROBE_CRON="not cron")) != 0

@@ -1,0 +1,120 @@
+"""The probe of the Python library. ../README.md says what it does."""
+
+import json
+import os
+import sys
+import time
+from datetime import UTC, datetime
+from typing import Any
+
+import waybill
+
+HOUR_S = 3600
+OPTIONS = {"uniqueKey": "unique_key", "orderKey": "order_key", "delayMs": "delay"}
+
+
+def say(**fields: object) -> None:
+    os.write(1, f"{json.dumps(fields)}\n".encode())
+
+
+def wait(job: waybill.Job) -> None:
+    while not os.path.exists("open"):
+        if job.stopping:
+            say(event="stopped", id=job.id, reason=job.stopping)
+            raise waybill.Stopped
+        time.sleep(0.05)
+
+
+def define(queue: waybill.Queue) -> Any:
+    @queue.job
+    def script(
+        job: waybill.Job, steps: list[str], value: Any = None, at: datetime | None = None
+    ) -> Any:
+        say(
+            event="begin",
+            id=job.id,
+            attempt=job.attempt,
+            lastAttempt=job.is_last_attempt,
+            tenant=job.tenant,
+            metadata=dict(job.metadata),
+            tickMs=job.tick and round(job.tick.timestamp() * 1000),
+        )
+        if job.checkpoint is not None:
+            return job.checkpoint["saved"]
+        for step in steps:
+            match step:
+                case "save":
+                    job.save({"saved": value})
+                case "progress":
+                    job.progress(0.5, "half")
+                case "wait":
+                    wait(job)
+                case "error":
+                    raise ValueError("an error")
+                case "crash":
+                    sys.exit("a crash")
+                case "fail":
+                    raise waybill.Fail("a failure")
+                case "retry-after":
+                    raise waybill.RetryAfter(HOUR_S)
+                case "snooze":
+                    raise waybill.Snooze(HOUR_S)
+                case "huge":
+                    return "x" * 5_000_000
+                case "time":
+                    return at and round(at.timestamp() * 1000)
+                case "send":
+                    return script.send([], value).id
+                case "gather":
+                    children = job.gather("parts", [script.call(**part) for part in value])
+                    return [child.result() for child in children]
+        return value
+
+    return script
+
+
+def answer(script: Any, request: dict[str, Any]) -> dict[str, object]:
+    if request["do"] == "send":
+        options = {OPTIONS.get(key, key): value for key, value in request["options"].items()}
+        if "delay" in options:
+            options["delay"] /= 1000
+        at = datetime.fromtimestamp(request["atMs"] / 1000, UTC) if "atMs" in request else None
+        return {"id": script.options(**options).send(request["steps"], request["value"], at).id}
+    run = script.get(request["id"])
+    if request["do"] == "result":
+        return {"value": run.result()}
+    if request["do"] == "cancel":
+        return {"cancelled": run.cancel()}
+    status = run.status()
+    return {"state": status.state, "attempts": status.attempts}
+
+
+def call(name: str) -> None:
+    script = define(waybill.Queue(name))
+    for line in sys.stdin:
+        try:
+            say(**answer(script, json.loads(line)))
+        except waybill.Rejected as error:
+            say(error="rejected", code=error.code)
+        except waybill.JobFailed as error:
+            say(error="failed", state=error.status.state)
+        except waybill.JobNotFound:
+            say(error="not-found")
+        except waybill.Unavailable:
+            say(error="unavailable")
+        except (ValueError, waybill.Error) as error:
+            say(error="other", message=repr(error))
+
+
+def work(concurrency: str, *names: str) -> None:
+    queues = [waybill.Queue(name) for name in names]
+    scripts = [define(queue) for queue in queues]
+    if cron := os.environ.get("PROBE_CRON"):
+        queues[0].schedule(cron, scripts[0].call([], "tick"))
+    waybill.work(*queues, concurrency=int(concurrency))
+
+
+if sys.argv[1] == "call":
+    call(sys.argv[2])
+else:
+    work(*sys.argv[2:])
