@@ -34,11 +34,11 @@ class Event(NamedTuple):
 class Scene:
     """A broker and a sidecar with their default times, and one job queue."""
 
-    def __init__(self, stack, folder, interrupted):
+    def __init__(self, stack, folder, interrupted, **settings):
         self.stack, self.folder, self.interrupted = stack, folder, interrupted
         self.sidecars, self.gates, self.ids = [], {}, {}
         self.group, self.has_functions = GROUP, False
-        self.broker = servers.broker(folder, mappedFileSizeCommitLog=SEGMENT_BYTES)
+        self.broker = servers.broker(folder, mappedFileSizeCommitLog=SEGMENT_BYTES, **settings)
         stack.callback(self.broker.kill)
         (folder / "events.log").touch()
         self.add_sidecar()

@@ -1,7 +1,10 @@
-"""The rules of clients/README.md. No case knows its library. Each gets a `Trial`."""
+"""The rules of docs/libraries.md. No case knows its library. Each gets a `Trial`."""
 
 import json
+import re
 import time
+
+from harness import command, servers
 
 HOUR_MS = 3_600_000
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
@@ -68,11 +71,13 @@ def duplicates(trial):
 @case
 def lost_send(trial):
     caller = trial.caller()
+    caller.send()
+    assert not re.search(rb'"once": ?true', trial.proxy.requests), "a first try needs all brokers"
     kinds = ("lose response", "lose request", "refuse")
     for kind in kinds:
         fault = trial.proxy.plan(kind, "/messages")
         assert trial.status(caller.send()["id"])["state"] == "waiting" and fault.has_struck
-    assert trial.count("waiting") == len(kinds), "a send was stored twice"
+    assert trial.count("waiting") == 1 + len(kinds), "a send was stored twice"
 
 
 @case
@@ -80,7 +85,7 @@ def deleted_queue(trial):
     """A queue that is gone comes back as a job queue, and not as a plain topic."""
     caller = trial.caller()
     caller.send()
-    trial.scene.admin(f"queue delete {trial.queue} --force")
+    trial.scene.admin(f"queue delete {trial.queue} --yes")
     job = caller.send()["id"]
     assert trial.request("GET", f"queues/{trial.queue}")["counts"]["waiting"] == 1
     assert trial.status(job)["state"] == "waiting"
@@ -119,8 +124,10 @@ def ends(trial):
     assert caller.ask("cancel", id=job) == {"cancelled": True}
     assert caller.ask("result", id=job) == {"error": "failed", "state": "cancelled"}
 
-    for action in ("result", "status", "cancel"):
-        assert caller.ask(action, id="nobody") == {"error": "not-found"}
+    missing = {"error": "not-found"}
+    assert caller.ask("result", id="nobody") == caller.ask("status", id="nobody") == missing
+    # The released libraries differ here: that for Python returns False.
+    assert caller.ask("cancel", id="nobody") in (missing, {"cancelled": False})
 
 
 # Working
@@ -336,6 +343,34 @@ def server_away(trial):
     trial.proxy.listen()
     trial.result(job)
     assert trial.result(trial.send(value=1)) == 1 and worker.poll() is None
+
+
+@case
+def users_and_tls(trial):
+    """The variables give a sender and a worker their user, their namespace and an authority."""
+    certificate, key, users = (trial.folder / name for name in ("tls.crt", "tls.key", "users.yaml"))
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+    request += " -addext subjectAltName=IP:127.0.0.1"
+    command.run(*request.split(), "-keyout", key, "-out", certificate)
+    name = f"shop%{trial.queue}"
+    permissions = [{"topic": name, "actions": ["PUB", "SUB"]}, {"group": name}]
+    user = {"accessKey": "shop", "secretKey": "secret", "permissions": permissions}
+    users.write_text(json.dumps({"users": [user]}))
+    settings = {"authenticationEnabled": "true", "authorizationEnabled": "true"}
+    settings |= {"tlsCertPath": certificate, "tlsKeyPath": key, "usersFilePath": users}
+    sidecar = servers.sidecar(trial.folder, trial.scene.broker.address, **settings)
+    trial.stack.callback(sidecar.kill)
+    trial.proxy.switch(sidecar.address)
+    variables = {"WAYBILL_ACCESS_KEY": "shop", "WAYBILL_SECRET_KEY": "secret"}
+    variables |= {"WAYBILL_TLS_CA": certificate, "WAYBILL_NAMESPACE": "shop"}
+
+    trial.work(**variables)
+    caller = trial.caller(**variables)
+    assert caller.ask("result", id=caller.send(value=1)["id"]) == {"value": 1}
+    assert b"HTTP/1.1" not in trial.proxy.responses, "a call was not encrypted"
+    stranger = variables | {"WAYBILL_NAMESPACE": "other"}
+    assert trial.caller(**stranger).send() == {"error": "rejected", "code": "FORBIDDEN"}
+    assert trial.exit_code(trial.work(**stranger)) != 0
 
 
 # Joins and schedules

@@ -24,7 +24,8 @@ class Fault:
 
 class Proxy(Forwarder):
     def __init__(self, address, target):
-        self.faults, self.paths, self.responses = [], {}, bytearray()
+        self.faults, self.paths = [], {}
+        self.requests, self.responses = bytearray(), bytearray()
         super().__init__(address, target)
 
     def plan(self, kind, call, marker=""):
@@ -47,6 +48,7 @@ class Proxy(Forwarder):
         return None
 
     def _passes_request(self, pair, data):
+        self.requests += data
         if not (line := REQUEST_LINE.match(data)):
             return True
         self.paths[pair] = line[1]

@@ -10,7 +10,7 @@ from harness.fixtures import scratch, selected
 from contract.kit import values
 from contract.kit.cases import CASES
 from contract.kit.libraries import LIBRARIES
-from contract.kit.trial import Probe, Trial
+from contract.kit.trial import CREATING, Probe, Trial
 from contract.scene import Scene
 
 pytestmark = pytest.mark.xdist_group("kit")
@@ -57,7 +57,7 @@ def played(request):
         contextlib.ExitStack() as stack,
     ):
         probes = build_probes(folder)
-        scene = Scene(stack, folder / "scene", interrupted)
+        scene = Scene(stack, folder / "scene", interrupted, **CREATING)
         stack.callback(interrupted.set)
         yield {
             name: threads.submit(play, scene, probes, name) for name in selected(request, "name")

@@ -11,6 +11,8 @@ from harness import LIMIT_S, command, ports
 from contract.kit.proxy import Proxy
 
 ENDED = ("succeeded", "failed", "cancelled", "expired")
+# The settings of a broker at which a library can create its queues.
+CREATING = {"autoCreateTopicEnable": "true", "autoCreateSubscriptionGroup": "true"}
 
 
 class Probe(NamedTuple):

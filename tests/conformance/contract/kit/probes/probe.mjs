@@ -13,7 +13,7 @@ const Arguments = z.strictObject({
 });
 
 // JSON.parse would round a long integer, and JSON.stringify refuses a BigInt.
-const readBig = (_, part) => (part?.big ? BigInt(part.big) : part);
+const readBig = (_, part) => (typeof part?.big === "string" ? BigInt(part.big) : part);
 const parse = (line) => JSON.parse(line.replace(/\d{19,}/g, '{"big":"$&"}'), readBig);
 const writeBig = (_, part) => (typeof part === "bigint" ? { big: String(part) } : part);
 const say = (fields) => console.log(JSON.stringify(fields, writeBig).replace(/{"big":"(\d+)"}/g, "$1"));
