@@ -6,7 +6,10 @@ require (
 	github.com/jackc/pgx/v5 v5.11.0
 	github.com/riverqueue/river v0.51.2
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.2
+	waybill.dev/waybill v0.0.0
 )
+
+replace waybill.dev/waybill => ../../clients/go
 
 require (
 	github.com/jackc/pgpassfile v1.0.0 // indirect

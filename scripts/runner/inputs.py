@@ -25,14 +25,14 @@ from stages import Stage
 
 # These files and folders concern only the stages that name them.
 PARTS = """
-    *.md docs examples charts crds bench clients/python clients/typescript
+    *.md docs examples charts crds bench clients/go clients/python clients/typescript
     broker sidecar waybill operator crates .config clippy.toml deny.toml rustfmt.toml ruff.toml
     tests/alerts tests/fuzz tests/kubernetes tests/promise tests/release tests/sim
     tests/conformance/test_*.py tests/conformance/celery-app tests/conformance/console
     tests/conformance/contract tests/conformance/differential tests/conformance/django-tasks
     tests/conformance/failures tests/conformance/interop tests/conformance/jobs-http
     tests/conformance/mixes tests/conformance/objects tests/conformance/postgres
-    tests/conformance/outbox
+    tests/conformance/go-library tests/conformance/outbox
     tests/conformance/remoting tests/conformance/slots tests/conformance/tools
     scripts/check scripts/lint scripts/rules scripts/unchecked.txt scripts/demo
     scripts/test scripts/runner scripts/soak.py scripts/selftests

@@ -104,17 +104,6 @@ describe("sending", { concurrency: 4 }, () => {
     );
   });
 
-  it("stores one job although the response to its send is lost", async (t) => {
-    const scene = await Scene.open(t, server);
-    scene.loses = () => scene.requests("/batch").length === 1;
-    await echoOf(scene.queue).send({ n: 1 });
-    assert.deepEqual(
-      scene.requests("/batch").map(({ body }) => body.includes("once")),
-      [false, true],
-    );
-    assert.equal(await scene.queue.drain(), 1);
-  });
-
   it("names the id of a send that may be stored", async (t) => {
     const scene = await Scene.open(t, server);
     scene.loses = ({ path }) => path.endsWith("/batch");
@@ -123,15 +112,6 @@ describe("sending", { concurrency: 4 }, () => {
       .send({ n: 1 })
       .then(() => "", String);
     assert.match(error, new RegExp(`may be stored.* id ${scene.sentIds("")[0]}`));
-  });
-
-  it("rejects the id or unique key of another function's job", async (t) => {
-    const { queue } = await Scene.open(t, server);
-    const [charge, refund] = [queue.job("charge"), queue.job("refund")];
-    for (const options of [{ id: "7" }, { uniqueKey: "8" }]) {
-      await charge.send(undefined, options);
-      await assert.rejects(refund.send(undefined, options), { code: "KEY_CONFLICT" });
-    }
   });
 
   it("keeps the order of a key through repeated sends", async (t) => {

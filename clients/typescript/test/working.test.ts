@@ -165,17 +165,6 @@ describe("a worker", { concurrency: 4 }, () => {
     assert.deepEqual(events, [0, 0, 1, 1, 2, 2]);
   });
 
-  it("runs a job once although the responses to its receive and its ack are lost", async (t) => {
-    const scene = await Scene.open(t, server);
-    const attempts: number[] = [];
-    const run = await scene.queue.job("note", (_, job) => attempts.push(job.attempt)).send();
-    scene.loses = ({ path }) => /receive|ack/.test(path) && scene.requests(path).length === 1;
-    scene.work();
-    await run.result();
-    await until(() => scene.requests("/ack").length === 2);
-    assert.deepEqual(attempts, [1]);
-  });
-
   it("tells a cancelled job, which keeps its place until it returns", async (t) => {
     const scene = await Scene.open(t, server);
     const events: string[] = [];

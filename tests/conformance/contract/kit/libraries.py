@@ -3,9 +3,10 @@
 import sys
 from pathlib import Path
 
-from harness import ROOT, needs
+from harness import ROOT, command, needs
 
 PROBES = Path(__file__).with_name("probes")
+BUILD_LIMIT_S = 600
 
 
 class Library:
@@ -36,4 +37,14 @@ class TypeScript(Library):
         return ["node", PROBES / "probe.mjs"]
 
 
-LIBRARIES = (Python(), TypeScript())
+class Go(Library):
+    name = "go"
+
+    def probe(self, folder, *options):
+        needs.programs("go")
+        build = ["go", "build", "-buildvcs=false", *options, "-o", folder / "probe"]
+        command.run(*build, "./internal/probe", cwd=ROOT / "clients/go", timeout=BUILD_LIMIT_S)
+        return [folder / "probe"]
+
+
+LIBRARIES = (Python(), TypeScript(), Go())

@@ -1,0 +1,3 @@
+module waybill.dev/waybill
+
+go 1.26

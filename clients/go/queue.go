@@ -1,0 +1,169 @@
+package waybill
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// The least apiLevel of a server that has all the calls and fields in this library.
+	apiLevel = 1
+	// A queue that sets none has that of its sidecar, which is this by default.
+	defaultJobTimeout = 3 * time.Hour
+)
+
+// QueueOptions has a queue's client and settings. An empty field leaves the default. A queue takes
+// the settings of the first code that states any, and later differences are logged.
+type QueueOptions struct {
+	Client                 *Client       // by default one that reads the WAYBILL_ variables
+	Ordered                bool          // jobs with one OrderKey run one at a time, in order
+	Retries                *int          // the attempts after the first; by default 5
+	RetryDelay             time.Duration // doubles with each retry; by default 5 s
+	MaxRetryDelay          time.Duration // by default an hour
+	RetryJitterPercent     *int          // each delay is shorter by up to this percentage
+	JobTimeout             time.Duration // the longest time of an attempt; by default 3 hours
+	StallTimeout           time.Duration // the longest time without progress or a checkpoint
+	ExpireAfter            time.Duration // no attempt begins later than this after a job is due
+	KeepFailed             time.Duration // a failed job can be redriven; by default for 30 days
+	ConcurrencyLimit       int           // the most running jobs, over all workers
+	TenantConcurrencyLimit int           // the same for each tenant
+	RateLimit              string        // at which jobs begin, such as "10/s", "30/m" or "100/h"
+	TenantRateLimit        string        // the same for each tenant
+	MaxUnfinished          int           // a broker with this many unfinished jobs refuses sends
+	MaxUnfinishedBytes     int64         // the same for their size
+}
+
+// jobSettings are those that a job can have instead of its queue's.
+type jobSettings struct {
+	Retries            *int  `json:"retries,omitzero"`
+	RetryDelayMs       int64 `json:"retryDelayMs,omitzero"`
+	MaxRetryDelayMs    int64 `json:"maxRetryDelayMs,omitzero"`
+	RetryJitterPercent *int  `json:"retryJitterPercent,omitzero"`
+	JobTimeoutMs       int64 `json:"jobTimeoutMs,omitzero"`
+	ExpireAfterMs      int64 `json:"expireAfterMs,omitzero"`
+}
+
+type queueSettings struct {
+	jobSettings
+	Ordered                bool   `json:"ordered,omitzero"`
+	StallTimeoutMs         int64  `json:"stallTimeoutMs,omitzero"`
+	KeepFailedMs           int64  `json:"keepFailedMs,omitzero"`
+	ConcurrencyLimit       int    `json:"concurrencyLimit,omitzero"`
+	TenantConcurrencyLimit int    `json:"tenantConcurrencyLimit,omitzero"`
+	RateLimit              string `json:"rateLimit,omitzero"`
+	TenantRateLimit        string `json:"tenantRateLimit,omitzero"`
+	MaxUnfinished          int    `json:"maxUnfinished,omitzero"`
+	MaxUnfinishedBytes     int64  `json:"maxUnfinishedBytes,omitzero"`
+}
+
+// millis rounds up, because 0 would stand for the default.
+func millis(duration time.Duration) int64 {
+	if duration%time.Millisecond > 0 {
+		return duration.Milliseconds() + 1
+	}
+	return duration.Milliseconds()
+}
+
+func (o QueueOptions) settings() queueSettings {
+	return queueSettings{
+		jobSettings: jobSettings{
+			Retries:            o.Retries,
+			RetryDelayMs:       millis(o.RetryDelay),
+			MaxRetryDelayMs:    millis(o.MaxRetryDelay),
+			RetryJitterPercent: o.RetryJitterPercent,
+			JobTimeoutMs:       millis(o.JobTimeout),
+			ExpireAfterMs:      millis(o.ExpireAfter),
+		},
+		Ordered:                o.Ordered,
+		StallTimeoutMs:         millis(o.StallTimeout),
+		KeepFailedMs:           millis(o.KeepFailed),
+		ConcurrencyLimit:       o.ConcurrencyLimit,
+		TenantConcurrencyLimit: o.TenantConcurrencyLimit,
+		RateLimit:              o.RateLimit,
+		TenantRateLimit:        o.TenantRateLimit,
+		MaxUnfinished:          o.MaxUnfinished,
+		MaxUnfinishedBytes:     o.MaxUnfinishedBytes,
+	}
+}
+
+// Queue is a job queue. Its first send or worker creates it on the server. Goroutines can share it.
+type Queue struct {
+	name     string
+	client   *Client
+	settings queueSettings
+	sends    batcher[message, sent]
+	ends     batcher[string, poll]
+
+	openAt       atomic.Pointer[connection] // the server that is known to have the queue
+	jobTimeoutMs atomic.Int64
+	hasExplained atomic.Bool // a long wait for a result
+
+	mu        sync.RWMutex
+	handlers  map[string]handler
+	schedules []declaredSchedule
+	jobHooks  []hook[*Job]
+	sendHooks []hook[*Send]
+}
+
+// NewQueue returns the queue of this name, which has letters, digits, _ and -. It does not call the
+// server. The options may be nil.
+func NewQueue(name string, options *QueueOptions) *Queue {
+	stated := orZero(options)
+	q := &Queue{name: name, client: cmp.Or(stated.Client, defaultClient)}
+	q.settings = stated.settings()
+	q.handlers = map[string]handler{}
+	q.sends.submit, q.sends.patience = q.submitSends, batchPatience
+	q.ends.submit, q.ends.patience = q.submitWaits, pollPatience
+	q.client.followPod(name)
+	return q
+}
+
+func (q *Queue) path() string      { return "/queues/" + url.PathEscape(q.name) }
+func (q *Queue) topicPath() string { return "/topics/" + url.PathEscape(q.name) }
+func (q *Queue) groupPath() string { return q.topicPath() + "/groups/" + url.PathEscape(q.name) }
+
+// open makes one try to create the queue, unless it is known to exist.
+func (q *Queue) open(ctx context.Context) error {
+	connection, err := q.client.connection()
+	if err != nil || q.openAt.Load() == connection {
+		return err
+	}
+	var description struct {
+		APILevel int
+		Settings struct{ JobTimeoutMs int64 }
+		Warnings []string
+	}
+	call := request{method: http.MethodPut, path: q.path(), body: q.settings}
+	if err := connection.try(ctx, call, &description); err != nil {
+		return err
+	}
+	if description.APILevel < apiLevel {
+		return serverTooOld()
+	}
+	q.client.passOn(description.Warnings)
+	q.jobTimeoutMs.Store(cmp.Or(description.Settings.JobTimeoutMs, millis(defaultJobTimeout)))
+	q.openAt.Store(connection)
+	return nil
+}
+
+// try makes one try of a call that needs the queue.
+func (q *Queue) try(ctx context.Context, call request, out any) error {
+	if err := q.open(ctx); err != nil {
+		return err
+	}
+	return q.reopenAfter(q.client.try(ctx, call, out))
+}
+
+// reopenAfter lets the next try create a queue that was deleted.
+func (q *Queue) reopenAfter(err error) error {
+	if !isQueueMissing(err) {
+		return err
+	}
+	q.openAt.Store(nil)
+	return &outage{cause: err, hadNoEffect: true}
+}
