@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(go_project.LIMIT_S)
 @pytest.fixture
 def endpoint(folder):
     settings = {"mappedFileSizeCommitLog": 16 << 20}
-    with servers.standalone(folder / "server", broker=settings) as banner:
+    with servers.standalone(folder, broker=settings) as banner:
         yield banner["endpoint"]
 
 

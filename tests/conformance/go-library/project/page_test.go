@@ -5,6 +5,8 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"strings"
@@ -26,10 +28,6 @@ func must[T any](value T, err error) T {
 		panic(err)
 	}
 	return value
-}
-
-func command(words ...string) string {
-	return string(must(exec.Command(os.Getenv("WAYBILL_SERVER_BINARY"), words...).Output()))
 }
 
 func TestSending(t *testing.T) {
@@ -54,14 +52,19 @@ func TestWorking(t *testing.T) {
 }
 
 func TestSchedules(t *testing.T) {
-	waybilltest.Start(t)
+	endpoint := waybilltest.Start(t)
+	list := func() string {
+		response := must(http.Get("http://" + endpoint + "/v1/queues/greetings/schedules"))
+		defer response.Body.Close()
+		return string(must(io.ReadAll(response.Body)))
+	}
 	must(0, subscribe(t.Context(), "ada"))
-	if list := command("schedule", "list", "--queue=greetings"); !strings.Contains(list, "0 9 * * MON") {
-		t.Error(list)
+	if text := list(); !strings.Contains(text, `"ada"`) || !strings.Contains(text, "0 9 * * MON") {
+		t.Error(text)
 	}
 	must(0, unsubscribe(t.Context(), "ada"))
-	if list := command("schedule", "list", "--queue=greetings"); strings.Contains(list, "ada") {
-		t.Error(list)
+	if text := list(); strings.Contains(text, `"ada"`) {
+		t.Error(text)
 	}
 }
 
@@ -70,7 +73,8 @@ func TestTransactions(t *testing.T) {
 	ctx, url := t.Context(), os.Getenv("DATABASE_URL")
 	db := must(sql.Open("pgx", url))
 	defer db.Close()
-	must(db.Exec(command("outbox", "sql")))
+	program := os.Getenv("WAYBILL_SERVER_BINARY")
+	must(db.Exec(string(must(exec.Command(program, "outbox", "sql").Output()))))
 	must(db.Exec("create table users (name text)"))
 	sendIn := func(end func(*sql.Tx) error, options waybill.Options) *waybill.Run[string] {
 		tx := must(db.Begin())
@@ -93,7 +97,11 @@ func TestTransactions(t *testing.T) {
 	if _, err := greet.Get(run.ID()).Result(brief); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
 	}
-	command("outbox", "relay", url, "--until-empty")
+	// The relay exits with 1 for the row that it rejects.
+	relay := exec.Command(program, "outbox", "relay", url, "--until-empty")
+	if output, _ := relay.CombinedOutput(); !strings.Contains(string(output), "rejected") {
+		t.Fatal(string(output))
+	}
 	if both := must(run.Result(ctx)) + must(named.Result(ctx)); both != "hello, Adahello, Bob" {
 		t.Error(both)
 	}
