@@ -1,6 +1,7 @@
 package waybill
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -118,7 +119,7 @@ func (j *Job) Save(value any) error {
 		}
 		if reason != "" {
 			j.stop(reason)
-			return j.stopped()
+			return cmp.Or(j.stopped(), error(reason))
 		}
 	}
 	j.checkpoint = next

@@ -90,9 +90,14 @@ func (q *Queue) callSchedule(ctx context.Context, method, name string, body any)
 	return q.client.repeat(ctx, func() error { return q.try(ctx, call, nil) })
 }
 
-// keepSchedules states the schedules of this code until the context ends. An empty list matters
+// keepSchedules states the schedules of this code until the worker drains. An empty list matters
 // too: it ends those of older code. It calls onTried after each try that the worker survives.
-func (q *Queue) keepSchedules(ctx context.Context, onTried func()) error {
+func (w *worker) keepSchedules(q *Queue, onTried func()) error {
+	state := func(body map[string]any, out any) error {
+		body["worker"] = w.session.terms.Session
+		call := request{method: http.MethodPut, path: q.path() + "/schedules", body: body}
+		return q.try(w.life, call, out)
+	}
 	q.mu.RLock()
 	list := append([]declaredSchedule{}, q.schedules...)
 	q.mu.RUnlock()
@@ -102,16 +107,14 @@ func (q *Queue) keepSchedules(ctx context.Context, onTried func()) error {
 		}
 	}
 	var logged []string
-	for isFirst := true; ctx.Err() == nil; {
-		body := map[string]any{"start": isFirst, "schedules": list}
+	for isFirst := true; w.intake.Err() == nil; {
 		var response struct{ Warnings []string }
-		call := request{method: http.MethodPut, path: q.path() + "/schedules", body: body}
-		err := q.try(ctx, call, &response)
+		err := state(map[string]any{"start": isFirst, "schedules": list}, &response)
 		pause := listInterval
 		switch {
 		case err == nil:
 			isFirst = false
-		case len(list) == 0 || ctx.Err() != nil:
+		case len(list) == 0 || w.intake.Err() != nil:
 		case isFirst && hasCode(err, "INVALID_SCHEDULE", "BAD_REQUEST", "FORBIDDEN"):
 			return err
 		default:
@@ -125,7 +128,10 @@ func (q *Queue) keepSchedules(ctx context.Context, onTried func()) error {
 		}
 		logged = response.Warnings
 		onTried()
-		sleep(ctx, pause)
+		sleep(w.intake, pause)
 	}
+	// A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
+	// If this call fails, the list ends with the session, or when the next one is overdue.
+	_ = state(map[string]any{"leave": true, "schedules": list[:0]}, nil)
 	return nil
 }

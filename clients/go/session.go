@@ -32,13 +32,14 @@ const (
 var foreignCharacter = regexp.MustCompile(`[^\w.:-]`)
 
 type sessionTerms struct {
-	Session      string   `json:"session"`
-	Queues       []string `json:"queues,omitzero"` // a single queue has its name in the paths
-	Concurrency  int      `json:"concurrency"`
-	Stuck        int64    `json:"stuck,omitzero"`
-	ForMs        int64    `json:"forMs"`
-	PingMs       int64    `json:"pingMs,omitzero"`
-	LocalAddress string   `json:"localAddress"`
+	Session       string   `json:"session"`
+	Queues        []string `json:"queues,omitzero"` // a single queue has its name in the paths
+	Concurrency   int      `json:"concurrency"`
+	Stuck         int64    `json:"stuck,omitzero"`
+	ForMs         int64    `json:"forMs"`
+	PingMs        int64    `json:"pingMs,omitzero"`
+	LocalAddress  string   `json:"localAddress"`
+	RemoteAddress string   `json:"remoteAddress"`
 }
 
 // session is a worker's proof of life. While it is open, the server renews the worker's leases.
@@ -135,9 +136,10 @@ func (s *session) readStream(ctx context.Context, onEvent func(event)) error {
 	if err != nil {
 		return err
 	}
-	newCall := func(localAddress string) request {
+	newCall := func(local, remote string) request {
 		terms := s.terms
-		terms.LocalAddress, terms.Stuck = localAddress, s.stuck.Load()
+		terms.LocalAddress, terms.RemoteAddress = local, remote
+		terms.Stuck = s.stuck.Load()
 		return post(s.path(), terms)
 	}
 	err = connection.readStream(ctx, newCall, onEvent)

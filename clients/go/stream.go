@@ -27,12 +27,12 @@ type event struct {
 	InMs     int64
 }
 
-// readStream passes on the events of one stream, until it ends. newCall gets the local address.
+// readStream passes on the events of one stream, until it ends. newCall gets its two addresses.
 //
-// The server takes a plain close from that address for the worker's death. So the stream has a
+// The server takes a plain close between those for the worker's death. So the stream has a
 // connection of its own, which a living worker only ever resets.
 func (c *connection) readStream(
-	ctx context.Context, newCall func(localAddress string) request, onEvent func(event),
+	ctx context.Context, newCall func(local, remote string) request, onEvent func(event),
 ) error {
 	dialer := net.Dialer{Timeout: connectTimeout}
 	address := net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), c.url.Scheme))
@@ -47,9 +47,8 @@ func (c *connection) readStream(
 	defer reset()
 	defer context.AfterFunc(ctx, reset)()
 
-	local := *socket.LocalAddr().(*net.TCPAddr)
-	local.Zone = ""
-	outgoing, err := c.newRequest(ctx, newCall(local.String()))
+	call := newCall(socket.LocalAddr().String(), socket.RemoteAddr().String())
+	outgoing, err := c.newRequest(ctx, call)
 	if err != nil {
 		return err
 	}

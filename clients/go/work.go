@@ -105,9 +105,7 @@ func (w *worker) start() bool {
 		go func() {
 			onTried := sync.OnceFunc(func() { tried <- struct{}{} })
 			defer onTried()
-			// A worker may finish its last job hours after a deploy, and then no longer speaks
-			// for the code.
-			if err := queue.keepSchedules(w.intake, onTried); err != nil {
+			if err := w.keepSchedules(queue, onTried); err != nil {
 				w.fail(err)
 			}
 		}()

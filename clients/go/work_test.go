@@ -2,14 +2,17 @@ package waybill_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"net/http"
+	"net/http/httptest"
 	"path"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -145,6 +148,56 @@ func TestAWorkerHeedsItsPodsEvents(t *testing.T) {
 	equal(t, must(run.Result(t.Context())), "shutdown1")
 	events.Store(new("event: drain\ndata: {}\n\n"))
 	equal(t, <-ended, nil)
+}
+
+// With these fields, the server notices a death at once, and a freeze sooner.
+func TestAStreamStatesBothItsEnds(t *testing.T) {
+	seen := make(chan struct{})
+	var once sync.Once
+	queue := queueAt(startProxy(t, func(w http.ResponseWriter, r *http.Request, server http.Handler) {
+		if path.Base(r.URL.Path) != "sessions" {
+			server.ServeHTTP(w, r)
+			return
+		}
+		once.Do(func() {
+			defer close(seen)
+			var terms struct {
+				LocalAddress  string
+				RemoteAddress string
+				PingMs        int
+			}
+			equal(t, json.NewDecoder(r.Body).Decode(&terms), nil)
+			equal(t, terms.LocalAddress, r.RemoteAddr)
+			equal(t, terms.RemoteAddress, r.Host)
+			equal(t, terms.PingMs, 10_000)
+		})
+	}))
+	work(t, waybill.WorkOptions{}, queue)
+	<-seen
+}
+
+func TestAWorkerWithdrawsItsSchedulesWhenItDrains(t *testing.T) {
+	left := make(chan int, 1)
+	queue := queueAt(startProxy(t, func(w http.ResponseWriter, r *http.Request, server http.Handler) {
+		body, _ := io.ReadAll(r.Body)
+		r.Body = io.NopCloser(strings.NewReader(string(body)))
+		if !strings.Contains(string(body), `"leave":true`) {
+			server.ServeHTTP(w, r)
+			return
+		}
+		response := httptest.NewRecorder()
+		server.ServeHTTP(response, r)
+		left <- response.Code
+	}))
+	ctx, drain := context.WithCancel(t.Context())
+	last := waybill.Define(queue, "last", func(context.Context, *waybill.Job, number) (int, error) {
+		drain()
+		return <-left, nil
+	})
+	last.Schedule("0 0 29 2 *", number{}, nil)
+	run := must(last.Send(t.Context(), number{}))
+	equal(t, waybill.Work(ctx, nil, queue), nil)
+	equal(t, must(run.Result(t.Context())), http.StatusOK)
 }
 
 func TestAWorkerWithOnlyStuckJobsFails(t *testing.T) {
