@@ -1,0 +1,83 @@
+package dev.waybill;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.json.JsonMapper;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import com.fasterxml.jackson.databind.node.TextNode;
+import java.io.IOException;
+import java.util.Locale;
+
+/** How arguments, results and checkpoints become JSON, and back. */
+final class Json {
+  static final ObjectMapper MAPPER =
+      JsonMapper.builder()
+          .findAndAddModules()
+          .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
+          .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS)
+          .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
+          .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT)
+          .enable(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
+          .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
+          .build();
+
+  private Json() {}
+
+  static ObjectNode object() {
+    return MAPPER.createObjectNode();
+  }
+
+  static String nameOf(Enum<?> constant) {
+    return constant.name().toLowerCase(Locale.ROOT);
+  }
+
+  /** Unlike Jackson's writer of strings, this one escapes half of a surrogate pair. */
+  static byte[] bytes(Object value) {
+    try {
+      return MAPPER.writeValueAsBytes(value);
+    } catch (JsonProcessingException error) {
+      throw new IllegalArgumentException(
+          "the value is no JSON: " + error.getOriginalMessage(), error);
+    }
+  }
+
+  static String text(Object value) {
+    return new String(bytes(value), UTF_8);
+  }
+
+  /** A result or a checkpoint that is not JSON, as from a shell script, reads as a string. */
+  static JsonNode tree(String text) {
+    try {
+      JsonNode tree = MAPPER.readTree(text);
+      return tree.isMissingNode() ? TextNode.valueOf(text) : tree;
+    } catch (JsonProcessingException error) {
+      return TextNode.valueOf(text);
+    }
+  }
+
+  /** Reads a result or a checkpoint. Fields that newer code has added to it are ignored. */
+  static <T> T read(String text, Class<T> type) {
+    // A tree would round a BigDecimal, so it only tells whether the text is JSON.
+    JsonNode tree = tree(text);
+    try {
+      return MAPPER
+          .readerFor(type)
+          .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
+          .readValue(tree.isTextual() ? text(tree) : text);
+    } catch (IOException error) {
+      throw new WaybillException(
+          "the stored value is no " + type.getName() + "; name the type that the job stores",
+          error);
+    }
+  }
+
+  /** Replaces half of a surrogate pair, which the server would reject. */
+  static String wellFormed(String text) {
+    return new String(text.getBytes(UTF_8), UTF_8);
+  }
+}

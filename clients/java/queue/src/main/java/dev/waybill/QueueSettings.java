@@ -1,0 +1,99 @@
+package dev.waybill;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.time.Duration;
+
+/** The settings that a new queue gets. Each method returns a changed copy. */
+public final class QueueSettings {
+  final ObjectNode fields;
+
+  /** Begins with the server's defaults. */
+  public QueueSettings() {
+    this(Json.object());
+  }
+
+  private QueueSettings(ObjectNode fields) {
+    this.fields = fields;
+  }
+
+  /** Lets jobs with the same order key run one at a time, in order. */
+  public QueueSettings ordered(boolean isOrdered) {
+    return new QueueSettings(fields.deepCopy().put("ordered", isOrdered));
+  }
+
+  /** Sets the attempts after the first, by default 5. */
+  public QueueSettings retries(int count) {
+    return new QueueSettings(fields.deepCopy().put("retries", count));
+  }
+
+  /** Sets the delay of the first retry, which doubles with each further one. */
+  public QueueSettings retryDelay(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("retryDelayMs", Checks.milliseconds("retryDelay", time)));
+  }
+
+  /** Sets the longest delay of a retry. */
+  public QueueSettings maxRetryDelay(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("maxRetryDelayMs", Checks.milliseconds("maxRetryDelay", time)));
+  }
+
+  /** Shortens each delay by a random part of up to this percentage. */
+  public QueueSettings retryJitterPercent(int percent) {
+    return new QueueSettings(fields.deepCopy().put("retryJitterPercent", percent));
+  }
+
+  /** Sets how long one attempt may take. */
+  public QueueSettings jobTimeout(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("jobTimeoutMs", Checks.milliseconds("jobTimeout", time)));
+  }
+
+  /** Sets how long an attempt may go without progress or a checkpoint. */
+  public QueueSettings stallTimeout(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("stallTimeoutMs", Checks.milliseconds("stallTimeout", time)));
+  }
+
+  /** Sets the time after which every waiting job expires. */
+  public QueueSettings expireAfter(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("expireAfterMs", Checks.milliseconds("expireAfter", time)));
+  }
+
+  /** Sets how long a failed job stays. */
+  public QueueSettings keepFailed(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("keepFailedMs", Checks.milliseconds("keepFailed", time)));
+  }
+
+  /** Sets how many jobs all workers together may run. */
+  public QueueSettings concurrencyLimit(int count) {
+    return new QueueSettings(fields.deepCopy().put("concurrencyLimit", count));
+  }
+
+  /** Sets the concurrency limit of each tenant. */
+  public QueueSettings tenantConcurrencyLimit(int count) {
+    return new QueueSettings(fields.deepCopy().put("tenantConcurrencyLimit", count));
+  }
+
+  /** Sets how many attempts may begin, such as {@code 10/s}, {@code 30/m} or {@code 100/h}. */
+  public QueueSettings rateLimit(String rate) {
+    return new QueueSettings(fields.deepCopy().put("rateLimit", rate));
+  }
+
+  /** Sets the rate limit of each tenant. */
+  public QueueSettings tenantRateLimit(String rate) {
+    return new QueueSettings(fields.deepCopy().put("tenantRateLimit", rate));
+  }
+
+  /** Sets the number of unfinished jobs on one broker at which sends are refused. */
+  public QueueSettings maxUnfinished(long count) {
+    return new QueueSettings(fields.deepCopy().put("maxUnfinished", count));
+  }
+
+  /** Sets the same bound on their size. */
+  public QueueSettings maxUnfinishedBytes(long count) {
+    return new QueueSettings(fields.deepCopy().put("maxUnfinishedBytes", count));
+  }
+}

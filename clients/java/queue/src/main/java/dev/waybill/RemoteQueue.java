@@ -1,0 +1,97 @@
+package dev.waybill;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.util.List;
+
+/** The calls about one queue at one server. */
+final class RemoteQueue implements Batcher.Operation {
+  /** The least {@code apiLevel} of a server that has all the calls and fields in this library. */
+  private static final int API_LEVEL = 1;
+
+  /** A queue that sets none has that of its sidecar, which is this by default. */
+  private static final long JOB_TIMEOUT_MS = 3 * 3_600_000;
+
+  final Connection connection;
+  final String name;
+  final String path;
+  final Batcher sends = new Batcher(Connection.FOR_EVER, this);
+  private volatile ObjectNode settings = Json.object();
+  private volatile boolean exists;
+  private volatile long jobTimeoutMs = JOB_TIMEOUT_MS;
+
+  RemoteQueue(Connection connection, String name) {
+    this.connection = connection;
+    this.name = name;
+    path = "/topics/" + name + "/groups/" + name;
+  }
+
+  synchronized void state(ObjectNode stated) {
+    if (!settings.isEmpty() && !settings.equals(stated)) {
+      throw new IllegalStateException("queue " + name + " has other settings; state them once");
+    }
+    settings = stated;
+    exists = false;
+  }
+
+  long jobTimeoutMs() {
+    return jobTimeoutMs;
+  }
+
+  /** Creates the queue unless it is known to exist. */
+  RemoteQueue create() throws InterruptedException {
+    if (!exists) {
+      JsonNode answer = connection.request("PUT", "/queues/" + name, settings);
+      if (answer.path("apiLevel").asInt() < API_LEVEL) {
+        throw Connection.serverTooOld();
+      }
+      answer.path("warnings").forEach(warning -> Log.warnRarely(warning.asText()));
+      jobTimeoutMs = answer.at("/settings/jobTimeoutMs").asLong(JOB_TIMEOUT_MS);
+      exists = true;
+    }
+    return this;
+  }
+
+  /** Makes one try of a call that needs these queues. The next try creates a deleted one again. */
+  static JsonNode request(List<RemoteQueue> queues, String method, String path, JsonNode body)
+      throws InterruptedException {
+    for (RemoteQueue queue : queues) {
+      queue.create();
+    }
+    try {
+      return queues.get(0).connection.request(method, path, body);
+    } catch (RejectedException error) {
+      if (!error.isQueueMissing()) {
+        throw error;
+      }
+      queues.forEach(queue -> queue.exists = false);
+      throw new UnavailableException(error.getMessage(), true, error);
+    }
+  }
+
+  JsonNode requestSchedules(String method, String rest, JsonNode body) throws InterruptedException {
+    return request(List.of(this), method, "/queues/" + name + "/schedules" + rest, body);
+  }
+
+  @Override
+  public JsonNode submit(List<ObjectNode> messages) throws InterruptedException {
+    // With `partial`, one caller's malformed message does not fail those of the others.
+    ObjectNode body = Json.object().put("partial", true);
+    body.putArray("messages").addAll(messages);
+    return request(List.of(this), "POST", "/topics/" + name + "/messages/batch", body)
+        .path("results");
+  }
+
+  @Override
+  public RuntimeException onError(ObjectNode message, RuntimeException error) {
+    // `once` needs every broker, so a message gets it only if it may have been stored.
+    if (error instanceof UnavailableException outage && !outage.wasRefused) {
+      message.put("once", true);
+    }
+    if (error instanceof RejectedException refusal && refusal.isQueueMissing()) {
+      exists = false;
+      return new UnavailableException(error.getMessage(), true, error);
+    }
+    return error;
+  }
+}

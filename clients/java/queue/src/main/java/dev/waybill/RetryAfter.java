@@ -1,0 +1,16 @@
+package dev.waybill;
+
+import java.time.Duration;
+
+/** Throw it to retry the job after a delay of your choice. The attempt counts. */
+public final class RetryAfter extends RuntimeException {
+  private static final long serialVersionUID = 1;
+
+  final long delayMs;
+
+  /** Takes the delay, and the attempt's error. */
+  public RetryAfter(Duration delay, String message) {
+    super(message);
+    delayMs = Checks.milliseconds("delay", delay);
+  }
+}

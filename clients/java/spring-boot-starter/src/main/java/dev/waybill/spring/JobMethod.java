@@ -1,0 +1,75 @@
+package dev.waybill.spring;
+
+import dev.waybill.Job;
+import dev.waybill.JobFunction;
+import dev.waybill.JobQueue;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.List;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.BeanUtils;
+import org.springframework.core.ReactiveAdapterRegistry;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.util.ReflectionUtils;
+
+/** Calls an annotated method through its bean's proxy, so that {@code @Transactional} applies. */
+final class JobMethod {
+  private final Object bean;
+  private final Method method;
+  private final Class<?> argumentsType;
+
+  JobMethod(Object bean, Method declared) {
+    List<Class<?>> others =
+        Arrays.stream(declared.getParameterTypes()).filter(type -> type != Job.class).toList();
+    if (others.size() > 1 || others.stream().anyMatch(JobMethod::isPlainValue)) {
+      throw new IllegalStateException(
+          declared + " cannot be a job; put all its arguments into one record");
+    }
+    if (returnsEarly(declared)) {
+      throw new IllegalStateException(
+          declared + " cannot be a job, which ends when its method returns; wait for the result");
+    }
+    this.bean = bean;
+    method = AopUtils.selectInvocableMethod(declared, bean.getClass());
+    ReflectionUtils.makeAccessible(method);
+    argumentsType = others.isEmpty() ? Void.class : others.get(0);
+  }
+
+  JobFunction<?, Object> handle(JobQueue queue, String name) {
+    return queue.job(name, argumentsType, Object.class).handle(this::invoke);
+  }
+
+  private Object invoke(Object arguments, Job job) throws Exception {
+    Object[] values =
+        Arrays.stream(method.getParameterTypes())
+            .map(type -> type == Job.class ? job : arguments)
+            .toArray();
+    try {
+      return method.invoke(bean, values);
+    } catch (InvocationTargetException error) {
+      ReflectionUtils.rethrowException(error.getTargetException());
+      throw error;
+    }
+  }
+
+  /** Arguments travel as one JSON object, which none of these types can take. */
+  private static boolean isPlainValue(Class<?> type) {
+    return BeanUtils.isSimpleProperty(type)
+        || type.isArray()
+        || Collection.class.isAssignableFrom(type);
+  }
+
+  private static boolean returnsEarly(Method method) {
+    Class<?> type = method.getReturnType();
+    return Future.class.isAssignableFrom(type)
+        || CompletionStage.class.isAssignableFrom(type)
+        || ReactiveAdapterRegistry.getSharedInstance().getAdapter(type) != null
+        || AnnotatedElementUtils.hasAnnotation(method, Async.class)
+        || AnnotatedElementUtils.hasAnnotation(method.getDeclaringClass(), Async.class);
+  }
+}
