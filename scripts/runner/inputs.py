@@ -26,6 +26,7 @@ from stages import Stage
 # These files and folders concern only the stages that name them.
 PARTS = """
     *.md docs examples charts crds bench clients/go clients/python clients/typescript
+    clients/java tests/conformance/java-library
     broker sidecar waybill operator crates .config clippy.toml deny.toml rustfmt.toml ruff.toml
     tests/alerts tests/fuzz tests/kubernetes tests/promise tests/release tests/sim
     tests/conformance/test_*.py tests/conformance/celery-app tests/conformance/console

@@ -11,10 +11,12 @@ CACHE = environment.HERE / ".cache" / "packages"
 LIMIT_S = 900
 
 
-def cached(name: str, inputs: Sequence[Path], build: Callable[[Path], object]) -> Path:
-    """Returns a folder that `build` fills, again whenever an input has changed."""
+def cached(
+    name: str, inputs: Sequence[Path], build: Callable[[Path], object], recipe: str = ""
+) -> Path:
+    """Returns a folder that `build` fills, again whenever an input or the recipe has changed."""
     folder, stamp = CACHE / name, CACHE / f"{name}.ok"
-    wanted = "".join(path.read_text() for path in inputs)
+    wanted = recipe + "".join(path.read_text() for path in inputs)
     with environment.locked(name):
         if not stamp.exists() or stamp.read_text() != wanted:
             stamp.unlink(missing_ok=True)

@@ -3,6 +3,7 @@
 import sys
 from pathlib import Path
 
+import java_build
 from harness import ROOT, command, needs
 
 PROBES = Path(__file__).with_name("probes")
@@ -47,4 +48,13 @@ class Go(Library):
         return [folder / "probe"]
 
 
-LIBRARIES = (Python(), TypeScript(), Go())
+class Java(Library):
+    name = "java"
+
+    def probe(self, folder):
+        needs.programs(*needs.JAVA)
+        jars = java_build.library_jars()
+        return [*java_build.compile_into(folder, jars, PROBES / "Probe.java"), "Probe"]
+
+
+LIBRARIES = (Python(), TypeScript(), Go(), Java())

@@ -1,0 +1,145 @@
+"""Spring Boot applications with the starter, made of the beans on its page."""
+
+import re
+import time
+from pathlib import Path
+
+import java_build
+import pytest
+from harness import command
+from java_page import FILES, write
+
+HERE = Path(__file__).parent
+BOOT = "org.springframework.boot"
+IMPORTS = """package shop;
+import dev.waybill.*;
+import dev.waybill.spring.*;
+import java.nio.charset.StandardCharsets;
+import org.springframework.stereotype.Service;
+"""
+JDBC_IMPORTS = """
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.annotation.Transactional;
+"""
+ROCKETMQ_IMPORTS = """
+import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.spring.annotation.RocketMQMessageListener;
+import org.apache.rocketmq.spring.core.RocketMQListener;
+"""
+
+
+def boot_jars(name, version, *others):
+    starter = java_build.library_dependency().replace(
+        "waybill-queue", "waybill-spring-boot-starter"
+    )
+    dependencies = starter + "".join(java_build.element("dependency", other) for other in others)
+    parent = f"{BOOT}:spring-boot-starter-parent:{version}"
+    return java_build.jars(f"{name}-{version}", dependencies, parent)
+
+
+@pytest.mark.xdist_group("java-database")
+@pytest.mark.parametrize("version", ["3.5.16", "4.2.0"])
+def test_an_application(folder, site, database, version):
+    starters = (f"{BOOT}:spring-boot-starter-{name}" for name in ("jdbc", "actuator"))
+    jars = boot_jars("shop", version, *starters, "org.postgresql:postgresql")
+    beans = [
+        write(folder, name, IMPORTS + JDBC_IMPORTS + FILES[name])
+        for name in ("Mails.java", "Signups.java")
+    ]
+    words = java_build.compile_into(folder / "classes", jars, HERE / "Shop.java", *beans)
+    write(folder, "application.yaml", FILES["application.yaml"])
+    words += ["shop.Shop", f"--spring.datasource.url={database.secret()['jdbc-uri']}"]
+    words += ["--spring.lifecycle.timeout-per-shutdown-phase=10ms"]
+    shop = site.start(*words)
+
+    def users():
+        return database.primary.sql("select name from users order by name").split()
+
+    # A send joins its transaction. The second one is rolled back with a duplicate user.
+    welcome = site.reaches("mails", shop.ask("sign-up ada"), "succeeded")
+    assert welcome["result"] == '"Welcome, ada"'
+    assert shop.ask("sign-up ada") == "DuplicateKeyException"
+    assert shop.ask("outside") == "IllegalTransactionStateException"
+    site.reaches("mails", shop.ask("sign-up bob"), "succeeded")
+    assert shop.ask("count mails welcome succeeded") == "2"
+
+    settings = site.call("queues/mails")["settings"]
+    assert (settings["retries"], settings["jobTimeoutMs"]) == (3, 600_000)
+    assert site.call("queues/mails/schedules/digest")["timezone"] == "Europe/Berlin"
+    digest = site.call("queues/mails/schedules/digest/run", {})["messageId"]
+    site.reaches("mails", digest, "succeeded")
+    shop.until("it is healthy", lambda: shop.ask("health") == "UP")
+
+    # A job's own transaction is rolled back when it fails.
+    rejected = site.reaches("imports", site.send("imports", "reject", name="eve"), "failed")
+    assert (rejected["error"], rejected["attempts"], users()) == ("rejected", 1, ["ada", "bob"])
+    assert shop.ask("count imports reject failed") == "1"
+
+    # A method that cannot be a job ends the start, and a refused worker asks for a restart.
+    assert shop.ask("plain-argument") == shop.ask("early-return") == "IllegalStateException"
+    assert shop.ask("cron-with-seconds") == "started"
+    shop.until("it is broken", lambda: shop.ask("liveness") == "BROKEN")
+
+    # The data source outlasts a job that outlasts Spring's patience.
+    slow = site.send("imports", "slow", name="zoe")
+    shop.until("the job begins", lambda: shop.lines("importing "))
+    shop.process.terminate()
+    shop.until("it drains", lambda: "finishes its running jobs" in shop.log.read_text())
+    time.sleep(1)
+    (folder / "open").touch()
+    shop.wait()
+    assert site.reaches("imports", slow, "succeeded")["attempts"] == 1
+    assert users() == ["ada", "bob", "zoe"]
+
+
+def test_a_listener_moves_to_the_starter_and_loses_no_message(folder, site):
+    # Without an address, RocketMQ's client would look for its name server on the internet.
+    address = site.banner["broker"]
+    site.variables |= {"NAMESRV_ADDR": address, "WAYBILL_CLUSTER": address}
+    jars = boot_jars("rocketmq", "3.5.16", "org.apache.rocketmq:rocketmq-spring-boot-starter:2.3.6")
+    orders = []
+
+    def start(name, source, class_path):
+        words = java_build.compile_into(
+            folder / name, class_path, HERE / "Application.java", source
+        )
+        words += [f"-Duser.home={folder}", "shop.Application", f"--rocketmq.name-server={address}"]
+        return site.start(*words)
+
+    def order(*numbers):
+        orders.extend(numbers)
+        for number in numbers:
+            site.call("topics/orders/messages", {"body": number})
+
+    for line in ("topic create orders", "group create billing"):
+        command.run(command.WAYBILL, *line.split(), env=site.variables)
+    order("first")
+    before = start("before", HERE / "Listener.java", [j for j in jars if "waybill" not in j.name])
+    before.until("the listener works", lambda: before.lines("billed "))
+    order("slow-1", "slow-2")
+    before.until("both its threads are busy", lambda: len(before.lines("began ")) == 2)
+    order(*(f"waiting-{number}" for number in range(20)))
+    before.process.terminate()
+    before.wait()
+    order(*(f"between-{number}" for number in range(20)))
+
+    source = write(folder, "Billing.java", IMPORTS + ROCKETMQ_IMPORTS + FILES["Billing.java"])
+    moved = start("moved", source, jars)
+    order("later")
+
+    def missing():
+        return set(orders) - {*before.lines("billed "), *moved.lines("billed ")}
+
+    moved.until("every order is billed", lambda: not missing())
+    assert len(moved.lines("billed ")) == len(set(moved.lines("billed ")))
+    moved.process.terminate()
+    moved.wait()
+
+    # The last step leaves the job's method, and the jobs that were sent meanwhile.
+    job = site.send("bills", "bill", number="direct")
+    code = FILES["Billing.java"].replace(" implements RocketMQListener<MessageExt>", "")
+    code = re.sub(r"(?s)@RocketMQMessageListener\(.*?\)|@Override.*?\n  }\n", "", code)
+    source = write(folder, "Billing.java", IMPORTS + code)
+    after = start("after", source, [jar for jar in jars if "rocketmq" not in jar.name])
+    site.reaches("bills", job, "succeeded")
+    assert "direct" in after.lines("billed ")
