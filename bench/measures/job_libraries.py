@@ -222,11 +222,13 @@ def code_lines(source: str) -> list[str]:
 
 
 def service_sizes() -> list[Row]:
-    """Compares examples/service with the same service for Celery, BullMQ and River."""
+    """Compares examples/service with the same service for each peer."""
     blocks = dict(re.findall(r"(?s)```(\w+)\n(.*?)```", (CLIENTS / "services.md").read_text()))
     rows = []
-    for language, suffix in (("Python", "py"), ("TypeScript", "ts"), ("Go", "go")):
-        ours = code_lines((paths.ROOT / f"examples/service/service.{suffix}").read_text())
+    suffixes = {"Python": "py", "TypeScript": "ts", "Go": "go", "Java": "java"}
+    for language, suffix in suffixes.items():
+        [file] = (paths.ROOT / "examples/service").glob(f"[Ss]ervice.{suffix}")
+        ours = code_lines(file.read_text())
         theirs, bar = code_lines(blocks[suffix]), Bar(1, of_ratio=True)
         rows.append(Row(f"{language}, a service", "lines", [len(ours)], [len(theirs)], bar))
         rows.append(Row("… characters", "", [len("".join(ours))], [len("".join(theirs))]))
