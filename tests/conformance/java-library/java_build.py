@@ -16,6 +16,8 @@ PAGE = ROOT / "docs/java.md"
 # Short runs finish before the optimising compiler pays off.
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
 MAVEN = ["mvn", "-B", "-q", "-Dstyle.color=never"]
+BOOT = "org.springframework.boot"
+BOOT_VERSIONS = ("3.5.16", "4.2.0")
 PROJECT = """<project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>example</groupId><artifactId>example</artifactId><version>1</version>
@@ -83,6 +85,40 @@ def library_jars() -> list[Path]:
     """Returns the library with its own dependencies and a logger."""
     logger = element("dependency", "org.slf4j:slf4j-simple:2.0.17")
     return jars("plain", library_dependency() + logger)
+
+
+def jdbc_jars() -> list[Path]:
+    """Returns the library with PostgreSQL's driver."""
+    driver = element("dependency", "org.postgresql:postgresql:42.7.8")
+    return jars("jdbc", library_dependency() + driver)
+
+
+def boot_jars(name: str, version: str, *others: str) -> list[Path]:
+    """Returns the class path of an application with the starter."""
+    starter = library_dependency().replace("waybill-queue", "waybill-spring-boot-starter")
+    dependencies = starter + "".join(element("dependency", other) for other in others)
+    return jars(f"{name}-{version}", dependencies, f"{BOOT}:spring-boot-starter-parent:{version}")
+
+
+def shop_jars(version: str) -> list[Path]:
+    """Returns the starter with JDBC and Actuator."""
+    starters = (f"{BOOT}:spring-boot-starter-{name}" for name in ("jdbc", "actuator"))
+    return boot_jars("shop", version, *starters, "org.postgresql:postgresql")
+
+
+def rocketmq_jars() -> list[Path]:
+    """Returns the starter with that of RocketMQ."""
+    starter = "org.apache.rocketmq:rocketmq-spring-boot-starter:2.3.6"
+    return boot_jars("rocketmq", BOOT_VERSIONS[0], starter)
+
+
+def fetch_all() -> None:
+    """Makes every class path that the suite uses."""
+    library_jars()
+    jdbc_jars()
+    rocketmq_jars()
+    for version in BOOT_VERSIONS:
+        shop_jars(version)
 
 
 def compile_into(folder: Path, class_path: Sequence[Path], *files: Path) -> list[str]:

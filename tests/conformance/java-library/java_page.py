@@ -77,9 +77,13 @@ class Site:
             raise LookupError(f"{path}: {answer!r}")
         return json.loads(answer)
 
+    def read(self, path: str) -> Any:
+        """Returns something that a worker creates, once it exists."""
+        return until(f"{path} exists", lambda: self.call(path), ignoring=(LookupError,))
+
     def send(self, queue: str, function: str, **arguments: object) -> str:
         """Sends a job, once a worker has created its queue."""
-        until("the queue exists", lambda: self.call(f"queues/{queue}"), ignoring=(LookupError,))
+        self.read(f"queues/{queue}")
         sent = self.call(f"topics/{queue}/messages", {"tag": function, "body": arguments})
         return str(sent["messageId"])
 

@@ -85,7 +85,7 @@ def test_users_and_tls(stack, folder, compiled):
 def test_the_example_service_finishes_its_job_after_sigterm(site, compiled):
     worker = site.start(*compiled, "Service")
     assert site.reaches("clips", site.send("clips", "film", parts=3), "succeeded")["result"] == "3"
-    assert site.call("queues/clips/schedules/clip")["cron"] == "0 3 * * *"
+    assert site.read("queues/clips/schedules/clip")["cron"] == "0 3 * * *"
     job = site.send("clips", "clip", steps=15)
     worker.until("the clip begins", lambda: "1" in worker.lines("step "))
     worker.process.terminate()
@@ -95,13 +95,12 @@ def test_the_example_service_finishes_its_job_after_sigterm(site, compiled):
 
 @pytest.mark.xdist_group("java-database")
 def test_the_pages_statements(folder, site, database):
-    driver = java_build.element("dependency", "org.postgresql:postgresql:42.7.8")
-    jars = java_build.jars("jdbc", java_build.library_dependency() + driver)
+    jars = java_build.jdbc_jars()
     page = java_build.compile_into(folder, jars, write(folder, "Page.java", PROGRAM % STATEMENTS))
     variables = site.variables | {"WAYBILL_SERVER_BINARY": str(command.WAYBILL)}
     output = command.run(*page, "Page", database.secret()["jdbc-uri"], env=variables)
     assert output.splitlines() == expected_output(STATEMENTS)
-    assert site.call("queues/videos/schedules/encode")["timezone"] == "Europe/Berlin"
+    assert site.read("queues/videos/schedules/encode")["timezone"] == "Europe/Berlin"
 
 
 def test_the_jar_has_the_releases_version_and_the_page_has_its_public_names():

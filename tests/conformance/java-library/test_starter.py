@@ -10,7 +10,6 @@ from harness import command
 from java_page import FILES, write
 
 HERE = Path(__file__).parent
-BOOT = "org.springframework.boot"
 IMPORTS = """package shop;
 import dev.waybill.*;
 import dev.waybill.spring.*;
@@ -28,20 +27,10 @@ import org.apache.rocketmq.spring.core.RocketMQListener;
 """
 
 
-def boot_jars(name, version, *others):
-    starter = java_build.library_dependency().replace(
-        "waybill-queue", "waybill-spring-boot-starter"
-    )
-    dependencies = starter + "".join(java_build.element("dependency", other) for other in others)
-    parent = f"{BOOT}:spring-boot-starter-parent:{version}"
-    return java_build.jars(f"{name}-{version}", dependencies, parent)
-
-
 @pytest.mark.xdist_group("java-database")
-@pytest.mark.parametrize("version", ["3.5.16", "4.2.0"])
+@pytest.mark.parametrize("version", java_build.BOOT_VERSIONS)
 def test_an_application(folder, site, database, version):
-    starters = (f"{BOOT}:spring-boot-starter-{name}" for name in ("jdbc", "actuator"))
-    jars = boot_jars("shop", version, *starters, "org.postgresql:postgresql")
+    jars = java_build.shop_jars(version)
     beans = [
         write(folder, name, IMPORTS + JDBC_IMPORTS + FILES[name])
         for name in ("Mails.java", "Signups.java")
@@ -65,7 +54,7 @@ def test_an_application(folder, site, database, version):
 
     settings = site.call("queues/mails")["settings"]
     assert (settings["retries"], settings["jobTimeoutMs"]) == (3, 600_000)
-    assert site.call("queues/mails/schedules/digest")["timezone"] == "Europe/Berlin"
+    assert site.read("queues/mails/schedules/digest")["timezone"] == "Europe/Berlin"
     digest = site.call("queues/mails/schedules/digest/run", {})["messageId"]
     site.reaches("mails", digest, "succeeded")
     shop.until("it is healthy", lambda: shop.ask("health") == "UP")
@@ -96,7 +85,7 @@ def test_a_listener_moves_to_the_starter_and_loses_no_message(folder, site):
     # Without an address, RocketMQ's client would look for its name server on the internet.
     address = site.banner["broker"]
     site.variables |= {"NAMESRV_ADDR": address, "WAYBILL_CLUSTER": address}
-    jars = boot_jars("rocketmq", "3.5.16", "org.apache.rocketmq:rocketmq-spring-boot-starter:2.3.6")
+    jars = java_build.rocketmq_jars()
     orders = []
 
     def start(name, source, class_path):

@@ -15,11 +15,12 @@ import dev.waybill.RejectedException;
 import dev.waybill.Run;
 import dev.waybill.Schedule;
 import dev.waybill.Status;
-import dev.waybill.TestServer;
 import dev.waybill.UnavailableException;
 import dev.waybill.WaybillClient;
 import dev.waybill.Worker;
 import java.math.BigDecimal;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.LocalDate;
@@ -153,16 +154,17 @@ class SendingTest extends WithServer {
   }
 
   @Test
-  void serverThatIsGoneIsNamedWithAdvice() {
-    String endpoint;
-    try (TestServer gone = TestServer.start()) {
-      endpoint = gone.endpoint();
+  void absentServerIsNamedWithAdvice() throws Exception {
+    // It keeps the port from other programs, and accepts no connection.
+    try (Socket deaf = new Socket()) {
+      deaf.bind(new InetSocketAddress("127.0.0.1", 0));
+      String endpoint = "127.0.0.1:" + deaf.getLocalPort();
+      WaybillClient impatient =
+          WaybillClient.builder().endpoint(endpoint).timeout(Duration.ofMillis(200)).build();
+      JobFunction<Void, Void> ping = impatient.queue("pings").job("ping", Void.class, Void.class);
+      String message = assertThrows(UnavailableException.class, () -> ping.send(null)).getMessage();
+      assertTrue(message.contains(endpoint) && message.contains("WAYBILL_ENDPOINT"), message);
     }
-    WaybillClient impatient =
-        WaybillClient.builder().endpoint(endpoint).timeout(Duration.ofMillis(200)).build();
-    JobFunction<Void, Void> ping = impatient.queue("pings").job("ping", Void.class, Void.class);
-    String message = assertThrows(UnavailableException.class, () -> ping.send(null)).getMessage();
-    assertTrue(message.contains(endpoint) && message.contains("WAYBILL_ENDPOINT"), message);
   }
 
   @Test
