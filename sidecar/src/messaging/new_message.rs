@@ -181,7 +181,7 @@ pub(super) fn check_types_against(
     let is_mixable = |actual| !matches!(actual, TopicType::Priority | TopicType::Lite);
     let fits = |actual| actual == expected || (expected == TopicType::Mixed && is_mixable(actual));
     let has_level = |actual| {
-        matches!(actual, TopicType::Normal | TopicType::Delay)
+        matches!(actual, TopicType::Normal | TopicType::Delay | TopicType::Transaction)
             && default_priority(attributes).is_some()
     };
     match types.into_iter().find(|actual| !fits(*actual) && !has_level(*actual)) {

@@ -116,7 +116,7 @@ pub(crate) struct TopicArgs {
     #[arg(long, conflicts_with = "queues", value_parser = clap::value_parser!(i32).range(1..=1024))]
     write_queues: Option<i32>,
     /// Priority of messages that have none, for the type priority. With it, the topic also accepts
-    /// plain and delayed messages
+    /// plain, delayed and transactional messages
     #[arg(long, value_name = "N|none", value_parser = priority)]
     default_priority: Option<DefaultPriority>,
     /// Access that clients have; read-write for a new topic

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::Instant;
 use waybill_net::remoting::{OnRequest, Transport as _};
-use waybill_protocol::topic::MessageType;
+use waybill_protocol::topic::{MessageType, default_priority};
 use waybill_protocol::{
     message::sys_flag,
     remoting::{
@@ -88,10 +88,9 @@ impl MessageService {
     /// Returns whether the topic is known to accept transactional messages.
     async fn takes_transactions(&self, topic: &str) -> bool {
         let kind = |config: &TopicConfig| {
-            matches!(
-                MessageType::of(&config.attributes),
-                MessageType::Transaction | MessageType::Mixed
-            )
+            let declared = MessageType::of(&config.attributes);
+            matches!(declared, MessageType::Transaction | MessageType::Mixed)
+                || default_priority(&config.attributes).is_some()
         };
         !self.inner.config.get().enable_topic_message_type_check
             || self.topic_config(topic).await.is_ok_and(|config| kind(&config))

@@ -52,7 +52,7 @@ fn accepted_types(config: &TopicConfig) -> Vec<i32> {
     let types = match topic::MessageType::of(&config.attributes) {
         topic::MessageType::Mixed => vec![Normal, Fifo, Delay, Transaction],
         topic::MessageType::Priority if topic::default_priority(&config.attributes).is_some() => {
-            vec![MessageType::Priority, Normal, Delay]
+            vec![MessageType::Priority, Normal, Delay, Transaction]
         }
         one => vec![MessageType::from_str_name(one.as_str()).unwrap_or(Normal)],
     };

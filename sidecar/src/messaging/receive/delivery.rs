@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use waybill_ops::budget::Charge;
+use waybill_protocol::group_settings::DELIVERY_TOKEN;
 use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::job::{DELIVERY, DeliveryToken};
+use waybill_protocol::message::properties;
 
 use crate::backend::{PopRequest, PoppedMessage};
 use crate::clients::WaitingCall;
@@ -118,6 +123,30 @@ impl Delivery {
             keeps_written,
             alone,
             unwritten: messages.into_iter(),
+        }
+    }
+
+    /// Gives each job of a job queue its handle for reports over HTTP, as a property.
+    ///
+    /// The broker does that only for a group with a setting, because other workers would pay for it.
+    pub(crate) fn add_tokens(&mut self) {
+        let PopRequest { group, topic, .. } = &*self.pop;
+        if group != topic {
+            return;
+        }
+        // The receive has just read the settings, so they are in the cache.
+        let known = self.context.known_group(group, topic).now_or_never().flatten();
+        let is_wanted = known.is_some_and(|config| {
+            let attributes = &config.attributes;
+            is_queue_group(attributes) && DELIVERY_TOKEN.switch(attributes).is_none()
+        });
+        if !is_wanted {
+            return;
+        }
+        for popped in self.unwritten.as_mut_slice() {
+            let handle = popped.handle.clone();
+            let token = DeliveryToken { group: group.clone(), topic: topic.clone(), handle };
+            properties::set(&mut popped.message.properties, DELIVERY, &token.to_string());
         }
     }
 

@@ -34,7 +34,11 @@ pub(in crate::grpc) async fn answer(
     };
     let writer = MessageWriter::new(topic, caller.digest, context.body_max());
     let core = Arc::clone(context);
-    let poll = async move { core.receive(&caller.caller, permit, receive).await };
+    let poll = async move {
+        let mut delivery = core.receive(&caller.caller, permit, receive).await?;
+        delivery.add_tokens();
+        Ok(delivery)
+    };
     ReceiveStream::polling(Arc::clone(context), began, writer, poll)
 }
 
