@@ -25,13 +25,17 @@ class Queue:
         send = ["message", "send", "--topic", "t", "--lines", "--endpoint", self.sidecar.address]
         command.run(command.WAYBILL, *send, input="job\n" * count)
 
-    def worker(self, kind, **options):
-        """Returns a push consumer once it has begun a job."""
+    def start_worker(self, kind, **options):
         logs = self.folder / f"worker-{len(self.workers)}"
         worker = Client(needs.client(kind), self.sidecar.address, logs)
         self.stack.callback(worker.kill)
         self.workers.append(worker)
         worker.push("c", "g", "t", **options)
+        return worker
+
+    def worker(self, kind, **options):
+        """Returns a push consumer once it has begun a job."""
+        worker = self.start_worker(kind, **options)
         until("the worker begins a job", lambda: worker.events("c"))
         return worker
 
@@ -80,8 +84,9 @@ def test_a_pool_gets_64_jobs_and_leaves_the_rest_to_a_later_worker(queue, kind):
 @pytest.mark.parametrize(("threads", "jobs"), [(1, 24), (4, 80)])
 def test_no_job_runs_twice_with_renewal_off(queue, kind, threads, jobs):
     queue.fill(jobs, "--renew", "off", "--consume-timeout-minutes", "1")
-    for _ in range(2):
-        queue.worker(kind, threads=threads, work_s=8)
+    queue.worker(kind, threads=threads, work_s=8)
+    # The first may have buffered all jobs. This one would get any whose lease expires there.
+    queue.start_worker(kind, threads=threads, work_s=8)
     queue.assert_each_runs_once(jobs)
 
 
