@@ -218,6 +218,17 @@ def test_the_poll_of_a_frozen_worker_does_not_get_its_job_again(cluster):
     assert queue.receive(worker="next")
 
 
+def test_a_frozen_worker_is_no_member_once_it_has_lost_its_job(cluster):
+    queue = Queue(cluster, "q")
+    name = queue.send()
+    queue.receive(session="pod@1")
+    assert Stream(queue.sidecar, "q", forMs=1_000).next() is None
+    until("the job is released", lambda: queue.status(name)["state"] != "running")
+    describe = [WAYBILL, "group", "describe", "q", "--broker", cluster.brokers[0].address]
+    # A mere caller would count for a minute.
+    until("the worker is no member", lambda: "pod@1" not in run(*describe), 30)
+
+
 def test_the_end_of_a_pod_is_announced(cluster):
     queue = Queue(cluster, "q")
     stream = Stream(queue.sidecar, "q")

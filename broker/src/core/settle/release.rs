@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use parking_lot::MappedMutexGuard;
 use tracing::info;
+use waybill_protocol::internal::sessions::is_session;
 
 use super::Settler;
 use super::outcome::Outcome;
@@ -34,14 +35,17 @@ impl Settler {
         let (leases, commits) = self.release_leases_of(&expired)?;
         join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         expired.retain(|worker| self.state.workers.lock().forget(worker));
-        let disconnected = expired.iter().filter(|worker| worker.expiry == Expiry::Disconnected);
-        let lost: Vec<_> = disconnected.map(|worker| &worker.id).collect();
-        self.state.members.lock().inferred.forget(&lost);
+        let is_lost = |worker: &ExpiredWorker| worker.expiry == Expiry::Disconnected;
+        let lost = expired.iter().filter(|worker| is_lost(worker)).count();
+        // Another silent client may only be busy, but a session's stream goes on during its jobs.
+        let absent = expired.iter().filter(|worker| is_lost(worker) || is_session(&worker.id));
+        let absent: Vec<_> = absent.map(|worker| &worker.id).collect();
+        self.state.members.lock().inferred.forget(&absent);
         self.state.metrics.clients_gone(expired.len() as u64, leases);
         if leases > 0 {
             info!(
-                lost = lost.len(),
-                silent = expired.len() - lost.len(),
+                lost,
+                silent = expired.len() - lost,
                 leases,
                 "released leases of clients that no sidecar vouches for"
             );
