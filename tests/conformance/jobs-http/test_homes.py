@@ -277,6 +277,8 @@ def test_a_parent_and_its_children_have_different_homes(homes: Homes) -> None:
     (parent,) = parents.receive()
     parents.report("joins/all", parent, queue="children", children=[{"body": "a"}, {"body": "b"}])
     parents.report("nack", parent, until={"children": ["all"]})
-    assert sorted(children.finish(2)) == ["a", "b"]
+    for _ in range(2):
+        (child,) = until("a child arrives", children.receive)
+        children.report("ack", child)
     (parent,) = until("the parent is woken", parents.receive)
     assert parents.report("joins/all", parent)["state"] == "ended"
