@@ -28,10 +28,15 @@ pub(super) async fn advance(
     key: &JoinKey,
 ) -> Result<(), BrokerError> {
     let Some(ids) = core.manage.unclaimed_ids(key) else { return Ok(()) };
-    match timeout(SILENCE_TIME, Box::pin(ask(broker, core, key, ids))).await {
-        Ok(result) => result,
-        Err(_) => core.manage.record_claim(broker.name(), key, ClaimFinding::Unknown),
+    let placement = core.state.catalog().homes.placement(&ids.queue);
+    let has_home = placement.is_some_and(|placement| placement.home.is_some());
+    let asked = timeout(SILENCE_TIME, Box::pin(ask(broker, core, key, ids))).await;
+    let mut finding = asked.unwrap_or(Ok(ClaimFinding::Unknown))?;
+    // Any broker may have a rival, but a lost one must not stop a queue that lives elsewhere.
+    if finding == ClaimFinding::Unknown && has_home {
+        finding = ClaimFinding::Taken;
     }
+    core.manage.record_claim(broker.name(), key, finding)
 }
 
 /// Joins come before jobs, because a join that ends between the two questions leaves its jobs.
@@ -40,12 +45,12 @@ async fn ask(
     core: &Core,
     key: &JoinKey,
     ids: ClaimedIds,
-) -> Result<(), BrokerError> {
+) -> Result<ClaimFinding, BrokerError> {
     let until = Instant::now() + ASKING_TIME;
     let mut finding = ask_joins(broker, core, key, ids).await;
     while matches!(finding, ClaimFinding::FreeBefore(_)) {
         let children = core.manage.unclaimed_children(key, CHILDREN_AT_ONCE);
-        let Some(end) = children.last().map(|last| last.index + 1) else { return Ok(()) };
+        let Some(end) = children.last().map(|last| last.index + 1) else { break };
         finding = match survey::has_any_job(broker, core, &children).await {
             Some(false) => ClaimFinding::FreeBefore(end),
             Some(true) => ClaimFinding::Taken,
@@ -56,7 +61,7 @@ async fn ask(
         }
         core.manage.record_claim(broker.name(), key, finding)?;
     }
-    core.manage.record_claim(broker.name(), key, finding)
+    Ok(finding)
 }
 
 async fn ask_joins(broker: &Broker, core: &Core, key: &JoinKey, ids: ClaimedIds) -> ClaimFinding {

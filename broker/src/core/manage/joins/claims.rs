@@ -18,7 +18,7 @@ const SILENCE: &str = "a broker that may know the ids of the children does not r
 /// The ids with one prefix in one job queue.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ClaimedIds {
-    queue: String,
+    pub(crate) queue: String,
     prefix: String,
 }
 
