@@ -2,6 +2,8 @@
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timezone
 from pathlib import Path
 
 import celery
@@ -16,6 +18,8 @@ from kombu.exceptions import OperationalError
 from shop import add, gated, note
 
 ANSWERED = {"reply": True, "limit": 1, "timeout": LIMIT_S}
+# Celery's default, as its manual prints it.
+POLICY = {"max_retries": 3, "interval_start": 0, "interval_step": 0.2, "interval_max": 1}
 PRODUCT = """
 from celery import Celery
 
@@ -81,20 +85,52 @@ def test_a_stated_prefetch_counts(place, server, redis) -> None:
 
 
 def test_the_options_of_redis(place, server, redis) -> None:
-    def deploy(name: str) -> Deployment:
-        options = {"global_keyprefix": f"{name}:", "queue_order_strategy": "priority"}
-        settings = {"broker_transport_options": options, "task_queue_max_priority": 10}
-        return Deployment(place[0], place[1] / name, server.url, redis, **settings)
-
-    deploy("production")
-    note.apply_async(["ran production"], queue="high")
-    staging = deploy("staging")
+    options = {"queue_order_strategy": "priority"}
+    settings = {"broker_transport_options": options, "task_queue_max_priority": 10}
+    site = Deployment(*place, server.url, redis, **settings)
     for queue, priority in (("low", 0), ("high", 9), ("low", 0), ("high", 0), ("high", 5)):
         note.apply_async([f"ran {queue} {priority}"], queue=queue, priority=priority)
-    staging.worker("-P solo -Q high,low")
-    staging.noted("ran low 0", 2)
-    assert staging.notes("ran ") == ["high 0", "high 5", "high 9", "low 0", "low 0"]
-    assert counts(server, "production%25high")["waiting"] == 1
+    site.worker("-P solo -Q high,low")
+    site.noted("ran low 0", 2)
+    assert site.notes("ran ") == ["high 0", "high 5", "high 9", "low 0", "low 0"]
+
+
+def test_a_key_prefix_keeps_tasks_ends_commands_and_purges_apart(place, server, redis) -> None:
+    def deploy(name: str) -> Deployment:
+        options = {"global_keyprefix": f"{name}:"}
+        folder = place[1] / name
+        return Deployment(place[0], folder, server.url, redis, broker_transport_options=options)
+
+    production = deploy("production")
+    waiting = note.delay("ran production")
+    server.cancel(cancelled := note.delay("ran cancelled"))
+    staging = deploy("staging")
+    note.delay("ran purged")
+    assert staging.app.control.purge() == 1
+    staging.worker()
+    assert "waybill://HOST/staging" in staging.log()
+    server.reaches(waiting, "retrying")
+    production.app.control.shutdown()
+    assert get(add.delay(1, 1)) == 2 and staging.inspect().ping()
+    production.worker()
+    production.noted(f"revoked {cancelled.id}")
+    assert server.reaches(waiting, "succeeded")["attempts"] == 1
+    assert production.notes("ran ") == ["production"]
+    assert not staging.notes("ran ") and cancelled.id not in staging.notes("revoked ")
+
+
+@pytest.mark.parametrize("options", [{}, {"socket_timeout": 0.5}])
+def test_without_a_policy_a_send_outlasts_an_outage(place, server, caplog, options) -> None:
+    Deployment(*place, server.url, None, broker_transport_options=options)
+    add.delay(1, 1)
+    server.kill()
+    with ThreadPoolExecutor() as threads:
+        sending = threads.submit(add._get_current_object().delay, 1, 1)
+        # The library says so after a second, when Celery's own default has given up.
+        until("it waits", lambda: "; retrying" in caplog.text or sending.done())
+        server.start()
+        sending.result()
+    assert counts(server)["waiting"] == 2
 
 
 def test_celerys_policy_decides_about_a_send_in_an_outage(place, server, caplog) -> None:
@@ -104,7 +140,11 @@ def test_celerys_policy_decides_about_a_send_in_an_outage(place, server, caplog)
     broker.kill()
     with pytest.raises(OperationalError):
         add.apply_async([1, 1], retry=False)
+    for stated in ({"task_publish_retry": False}, {"task_publish_retry_policy": POLICY}):
+        with pytest.raises(OperationalError):
+            shop.create(server.url, None, **stated).send_task("shop.add")
     assert "; retrying" not in caplog.text
+    Deployment(*place, server.url, None)
 
     def on_failure(error: Exception, _interval: float) -> None:
         if not failures:
@@ -185,6 +225,29 @@ def test_a_revocation_outlasts_all_workers(site, server) -> None:
     server.has_announced_all()
     assert site.notes("ran ") == ["first"]
     assert sorted(site.notes("revoked ")) == sorted([flow.id, elsewhere.id])
+
+
+def test_bad_shared_entries_stop_nobody(site, server) -> None:
+    site.app.control.revoke([17, None])
+    junk = server.call("topics/celery-shared/messages", {"tag": "revocation", "body": "{"})
+    server.jobs(f"jobs/{junk['messageId']}/cancel", {}, "celery-shared")
+    words = ["junk", "--queue=celery-shared", "--cron=0 0 1 1 *", "--tag=binding", "--body=7"]
+    command.waybill("schedule", "create", *words, "--cluster", server.nodes[0].address)
+    site.worker("-P solo -Q videos")
+    assert get(add.apply_async([1, 1], exchange="media", routing_key="video.new")) == 2
+    assert "ignoring an invalid entry" in site.log()
+
+
+def test_bad_input_ends_no_worker(site, server) -> None:
+    site.worker()
+    [reply] = site.app.control.add_consumer("TBW102", **ANSWERED)
+    assert "belongs to the system" in reply["w1@shop"]["error"]
+    body = {"properties": {"delivery_info": {"routing_key": ""}}}
+    path = "topics/%25TRANSIENT%25celery-broadcasts/messages"
+    server.call(path, {"tag": "celery.pidbox", "body": body})
+    assert site.inspect().ping()
+    long_ago = datetime(1960, 1, 1, tzinfo=timezone.utc)
+    assert get(add.apply_async([1, 1], eta=long_ago, headers={"traceparent": "\x01"})) == 2
 
 
 def test_each_worker_adds_its_rate_and_a_new_limit_applies(site, server) -> None:

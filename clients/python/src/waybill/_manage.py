@@ -14,7 +14,7 @@ from ._transport import block
 from ._wire import Fields, Status, log, present, read_status
 
 T = TypeVar("T")
-Action = Literal["retry", "run", "redrive"]
+Action = Literal["retry", "run", "redrive", "cancel"]
 State = Literal[
     "scheduled", "waiting", "running", "retrying", "succeeded", "failed", "cancelled", "expired"
 ]

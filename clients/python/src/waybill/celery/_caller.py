@@ -1,7 +1,8 @@
-"""Lets `revoke` and `get` work while no worker is up."""
+"""The caller's side: sends heed its policy, and `revoke` and `get` work while no worker is up."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import contextlib
+import functools
 import itertools
 import math
 import time
@@ -19,7 +20,7 @@ from kombu.utils.imports import symbol_by_name
 from .._errors import Error, JobNotFound, Rejected, Unavailable
 from .._transport import block
 from .._wire import Fields, has_ended, log
-from . import _shared
+from . import _current, _options, _shared
 from ._ends import GROUP, UNSUCCESSFUL, is_left_to_others, record
 from ._envelope import label_of, name_of
 from ._routes import task_queues
@@ -34,6 +35,17 @@ def install(app: Any) -> None:
     vars(app).pop("control", None)
     app.AsyncResult = app.subclass_with_self(AsyncResult)
     app.GroupResult = app.subclass_with_self(GroupResult)
+    app.send_task = functools.partial(send_task, app)
+
+
+def send_task(app: Any, /, *args: Any, **options: Any) -> Any:
+    """Every task is sent here. kombu does not show its retry policy to a transport."""
+    follows = _options.states_policy(app.conf, options) and not _current.is_in_task()
+    token = _options.follows_policy.set(follows)
+    try:
+        return type(app).send_task(app, *args, **options)
+    finally:
+        _options.follows_policy.reset(token)
 
 
 class Control(control.Control):
@@ -44,7 +56,7 @@ class Control(control.Control):
         is_done = False
         if command == "revoke" and not destination:
             ids = (arguments or more)["task_id"]
-            is_done = self._cancel(set(maybe_list(ids) or ()), more.get("connection"))
+            is_done = self._cancel(set(map(str, maybe_list(ids) or ())), more.get("connection"))
         try:
             return super().broadcast(command, arguments, destination, *args, **more)
         except OperationalError:
@@ -57,17 +69,18 @@ class Control(control.Control):
         if not is_waybill(connection := connection or self.app.connection_for_write()):
             return False
         server = server_of(connection)
+        cancelled: set[str] = set()
         try:
             for queue in task_queues(self.app):
                 try:
-                    ids = {id for id in ids if not server.cancel_task(queue, id)}
+                    cancelled |= {id for id in ids if server.cancel_task(queue, id)}
                 except Rejected as error:
                     log.warning("cannot cancel revoked tasks in queue %s: %s", queue, error)
             # The others are in an unknown queue, or not sent yet. Workers read this at their start.
-            server.shared.revoke(list(ids), server.sender(_shared.QUEUE))
+            server.shared.revoke(list(ids - cancelled), server.sender(_shared.QUEUE))
         except Unavailable as error:
             raise OperationalError(str(error)) from error
-        return not ids
+        return cancelled == ids
 
 
 class AsyncResult(result.AsyncResult):
@@ -130,7 +143,7 @@ class Watch:
 
 def look_for(task: Any, server: Server) -> None:
     """Records an end that the server has decided. Raises `JobNotFound` if the job is gone."""
-    jobs, home = {}, server.sightings.queue_of(key := label_of(task.id))
+    jobs, home = {}, server.sightings.get(key := label_of(task.id))
     for queue in filter(None, {home, *task_queues(task.app)}):
         with contextlib.suppress(Rejected):
             jobs[queue] = server.find_task(queue, task.id, is_patient=False)
@@ -144,9 +157,9 @@ def look_for(task: Any, server: Server) -> None:
         return
     queue, job = max(jobs.items(), key=lambda it: it[1].get("storedAt", 0))
     if not has_ended(job):
-        server.sightings.note(key, queue)
+        server.sightings[key] = queue
     elif job["state"] not in UNSUCCESSFUL:
-        server.sightings.forget(key)  # Other tasks may have replaced it.
+        server.sightings.pop(key, None)  # Other tasks may have replaced it.
     elif is_left_to_others(job) and not (task.ready() or is_earlier_run(task, queue, job, server)):
         record(task.backend, Context(id=task.id, reply_to=task.app.thread_oid), job)
 

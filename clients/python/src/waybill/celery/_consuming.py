@@ -4,6 +4,7 @@
 import asyncio
 import atexit
 import concurrent.futures
+import contextlib
 import functools
 import os
 from collections import deque
@@ -15,13 +16,16 @@ from kombu.transport import virtual
 
 from .._attempt import Outcome
 from .._errors import Unavailable
-from .._outcomes import Fail, nack_for
+from .._outcomes import Fail, Snooze, nack_for
+from .._transport import block
 from .._wire import log
 from . import _loop
-from ._envelope import CHECKPOINT, name_of, to_message
+from ._envelope import CHECKPOINT, PREFIX, name_of, to_message
 from ._intake import ACK, RELEASE, Intake, Lane, Lease
 from ._mailbox import Mailbox
+from ._options import warn_once
 from ._server import Server
+from ._shared import are_apart
 
 Callback = Callable[[Any], object]
 
@@ -29,6 +33,8 @@ Callback = Callable[[Any], object]
 WARM_PATIENCE_S, COLD_PATIENCE_S = 600, 5
 # The task may be what ends its worker. Without using an attempt, it would end all, for ever.
 ABANDONED: Outcome = ("nack", {"error": "its worker has ended in the middle of the task"})
+# It uses no attempt, however long the task's own workers are away.
+HAND_ON: Outcome = ("nack", nack_for(Snooze(1)))
 
 
 class Owner(Protocol):
@@ -85,8 +91,13 @@ class ConsumingChannel(virtual.Channel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **options: Any
     ) -> None:
+        mailbox = self._mailbox(queue)
+        if self._intake.lanes and not mailbox:
+            # A refusal fails only the command `add_consumer`. In the session, it ends the worker.
+            with contextlib.suppress(Unavailable):
+                block(self.server.channel(queue).declare())
         self._subscriptions[consumer_tag] = subscription = Subscription(queue, no_ack, callback)
-        if mailbox := self._mailbox(queue):
+        if mailbox:
             deliver = functools.partial(self._deliver, consumer_tag, mailbox)
             post = functools.partial(self._transport.inbox.post, deliver)
             subscription.listener = _loop.start(mailbox.listen(post))
@@ -144,6 +155,17 @@ class ConsumingChannel(virtual.Channel):
                 concurrent.futures.wait([message.lease.reported], self.server.client._timeout)
         elif message and message.put_back and requeue:
             message.put_back()
+
+    def is_of_others(self, prefix: object) -> bool:
+        """Judges the `global_keyprefix` of a message's sender."""
+        is_apart = are_apart(self.server.prefix, prefix)
+        if prefix and prefix != self.server.prefix:
+            action = "leaves to others" if is_apart else "has none, and so accepts"
+            warn_once(
+                f"another application here has the global_keyprefix {prefix!r}; this process "
+                f"{action} its messages; give each a namespace, as in waybill://HOST/staging"
+            )
+        return is_apart
 
     def close(self) -> None:
         for tag in list(self._subscriptions):
@@ -239,9 +261,12 @@ class ConsumingChannel(virtual.Channel):
         message = None
         if isinstance(source, Lease):
             message = self._open_job(source, queue)
-        elif raw := source.take():
-            message = Message(raw, channel=self)
-            message.put_back = functools.partial(source.put_back, raw)
+        elif (raw := source.take()) and not self.is_of_others(raw["properties"].get(PREFIX)):
+            try:
+                message = Message(raw, channel=self)
+                message.put_back = functools.partial(source.put_back, raw)
+            except Exception as error:  # A broadcast would end all workers at once.
+                log.warning("ignoring an invalid message for %s: %r", source.address, error)
         if message:
             self._unacked[tag := str(message.delivery_tag)] = message
             self.on_drain()
@@ -257,6 +282,9 @@ class ConsumingChannel(virtual.Channel):
             return None
         try:
             raw = to_message(lease.delivery.message.to_fields(), queue)
+            if self.is_of_others(raw["properties"].get(PREFIX)):
+                lease.settle(HAND_ON)
+                return None
             raw["properties"]["delivery_tag"] = lease.handle
             if checkpoint := raw["properties"].pop(CHECKPOINT, None):
                 lease.inherit(checkpoint)

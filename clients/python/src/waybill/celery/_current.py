@@ -2,9 +2,10 @@
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import os
+from typing import Any
 
 import msgspec
-from celery._state import get_current_worker_task
+from celery import current_app
 
 from .. import _depth
 from .._attempt import Attempt
@@ -16,6 +17,7 @@ from .._wire import Fields
 from . import _loop
 from ._intake import leases
 from ._overflow import TASK_DEPTH_MAX
+from ._routes import apps
 from ._server import server_of
 
 # The property of a request that has its delivery. Unlike a header, `retry()` does not send it on.
@@ -27,7 +29,7 @@ def current() -> Job:
 
     In a task that is eager, broadcast or from another broker, the job stores nothing.
     """
-    if (task := get_current_worker_task()) is None:
+    if (task := running_task()) is None:
         return Job()
     if not (job := getattr(task.request, "_waybill_job", None)):
         if not (message := delivery()):
@@ -46,8 +48,13 @@ def current() -> Job:
     return job
 
 
+def running_task() -> Any:
+    """Every application gives the same answer, and `current_app` may have to create one."""
+    return next(iter(apps), current_app).current_worker_task
+
+
 def delivery() -> Fields:
-    task = get_current_worker_task()
+    task = running_task()
     properties: dict[str, Fields] = task and task.request.properties or {}
     return properties.get(DELIVERY, {})
 
@@ -61,7 +68,7 @@ def checkpoint_for(headers: Fields) -> str | None:
     # `replace` keeps the task's id too, but counts no retry.
     if not (headers.get("retries") and (message := delivery())):
         return None
-    request = get_current_worker_task().request
+    request = running_task().request
     if headers.get("id") != request.id:
         return None
     job: Job | None = request.get("_waybill_job")

@@ -16,6 +16,7 @@ from celery.backends.rpc import RPCBackend
 from kombu.serialization import prepare_accept_content
 from msgspec.json import encode
 
+from .._attempt import Outcome
 from .._channel import POLL_S
 from .._errors import Error, Rejected
 from .._session import new_attempt_id
@@ -23,9 +24,9 @@ from .._threads import Threads
 from .._transport import block
 from .._wire import Fields, log
 from . import _loop, _overflow
-from ._consuming import ConsumingChannel, Message
-from ._envelope import name_of, to_message
-from ._intake import ANNOUNCED
+from ._consuming import HAND_ON, ConsumingChannel, Message
+from ._envelope import name_of, prefix_of, to_message
+from ._intake import ACK, ANNOUNCED
 
 GROUP = "celery-ends"
 UNSUCCESSFUL = ("failed", "cancelled", "expired")
@@ -118,27 +119,31 @@ class Ends:
         # A new thread has no stale connection to Django's database.
         with contextlib.closing(Threads()) as threads:
             for end in ends:
-                id, error = end["properties"]["WAYBILL_JOB_ID"], None
+                id, outcome = end["properties"]["WAYBILL_JOB_ID"], ACK
                 if end.get("body") != RECORDED:
-                    _, error = await threads.run(functools.partial(self._announce, id))
-                if error:
-                    log.error("cannot record the end of job %s, retrying", id, exc_info=error)
-                kind: Any = "nack" if error else "ack"
+                    outcome, error = await threads.run(functools.partial(self._announce, id))
+                    if error:
+                        log.error("cannot record the end of job %s, retrying", id, exc_info=error)
+                        outcome = "nack", {}
+                kind, fields = outcome
                 handle, delivery = end["receiptHandle"], end.get("delivery", "")
-                await topic.repeat(functools.partial(topic.report, kind, handle, delivery, {}))
+                await topic.repeat(functools.partial(topic.report, kind, handle, delivery, fields))
         return bool(ends)
 
-    def _announce(self, id: str) -> None:
+    def _announce(self, id: str) -> Outcome:
         jobs = self._channel.server.channel(self._queue)
         job = block(jobs.record(id, with_message=True)) or {}
         if not is_left_to_others(job) or "message" not in job:
-            return  # It may also be redriven, or gone.
+            return ACK  # It may also be redriven, or gone.
         messages = [job | job["message"]]
         if job.get("tag") == _overflow.TAG:
             carried = _overflow.unpack(job["message"]["body"])
             messages = [it for it in carried if not block(jobs.status(it["messageId"]))]
+        if any(self._channel.is_of_others(prefix_of(message)) for message in messages):
+            return HAND_ON
         for request in filter(None, map(self._request, messages)):
             self._announce_task(request, job)
+        return ACK
 
     def _announce_task(self, request: Any, job: Fields) -> None:
         app = self._consumer.app

@@ -2,6 +2,7 @@
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import bisect
+import contextlib
 import hashlib
 import math
 import re
@@ -16,8 +17,12 @@ from ._options import stated_first_priority
 FORMAT = "waybill-format"
 # The property of kombu's message in which a retry, which is a new job, gets its task's checkpoint.
 CHECKPOINT = "waybill_checkpoint"
+# The property of kombu's message that has its sender's `global_keyprefix`.
+PREFIX = "waybill_prefix"
 NAME_CHARS = 119
 TOP_PRIORITY = 9
+# The server takes a much earlier time for one in seconds, and refuses it.
+DUE_MIN_MS = 10**12
 
 
 def name_of(text: str) -> str:
@@ -45,6 +50,7 @@ def to_job(message: Fields, arguments: Fields, options: Fields, is_ordered: bool
     key, tenant = properties.get("correlation_id"), headers.get(tenant_header)
     lives = properties.get("expiration"), arguments.get("x-message-ttl")
     trace = present(traceparent=headers.get("traceparent"), tracestate=headers.get("tracestate"))
+    trace = {name: value for name, value in trace.items() if str(value).isprintable()}
     due = None
     if "task" in headers:
         # The worker handles a task's `expires`, with Celery's signal and event.
@@ -56,7 +62,7 @@ def to_job(message: Fields, arguments: Fields, options: Fields, is_ordered: bool
         keys=label_of(key) if key else None,
         properties={FORMAT: "kombu", **trace},
         tenant=None if tenant in (None, "") else str(tenant),
-        deliverAt=max(due, 1) if due else None,
+        deliverAt=due if due and due >= DUE_MIN_MS else None,
         expireAfterMs=min((max(int(it), 0) for it in lives if it is not None), default=None),
     )
     if not is_ordered:
@@ -86,6 +92,12 @@ def level(priority: int, arguments: Fields, options: Fields) -> int:
 def timestamp(text: str) -> float:
     time = datetime.fromisoformat(text.replace("Z", "+00:00"))
     return time.replace(tzinfo=time.tzinfo or timezone.utc).timestamp()
+
+
+def prefix_of(job: Fields) -> str:
+    with contextlib.suppress(ValueError, LookupError, TypeError):
+        return str(loads(job["body"])["properties"][PREFIX])
+    return ""
 
 
 def to_message(job: Fields, queue: str) -> Fields:

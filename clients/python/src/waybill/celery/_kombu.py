@@ -20,14 +20,13 @@ from .._transport import block
 from .._wire import Fields
 from . import _current, _groups, _loop, _options, _successors
 from ._consuming import ConsumingChannel
-from ._envelope import CHECKPOINT, to_job
+from ._envelope import CHECKPOINT, PREFIX, to_job
 from ._mailbox import Mailbox, to_transient
 from ._routes import BROADCASTS, REPLIES, UUID
 from ._server import Server, server_of
 
 T = TypeVar("T")
 
-REPLY_QUEUES_MAX = 10_000
 FULL_TIMEOUT_S = 600
 # kombu repeats a failed publish with the same properties, in which this one keeps the job's id.
 FAILED_ID = "waybill_failed_id"
@@ -59,10 +58,7 @@ class Channel(ConsumingChannel):
         elif queue.endswith(".pidbox"):
             pass
         elif is_temporary and UUID.search(queue):
-            replies = self.server.reply_queues
-            replies[queue] = Mailbox(self.server.topics, REPLIES, queue)
-            if len(replies) > REPLY_QUEUES_MAX:
-                del replies[next(iter(replies))]
+            self.server.reply_queues[queue] = Mailbox(self.server.topics, REPLIES, queue)
         else:
             routes.arguments[queue] = options.get("arguments") or {}
             # A sender may lack the permission to count, and an outage is for its send to handle.
@@ -98,13 +94,24 @@ class Channel(ConsumingChannel):
         if not (self._transport.mailboxes.pop(queue, None) or server.reply_queues.pop(queue, None)):
             if if_empty and server.size(queue):
                 return
-            self._purge(queue)
+            self.queue_purge(queue)
         server.routes.unbind(queue)
 
+    def queue_purge(self, queue: str, **_: Any) -> int:
+        if mailbox := self._mailbox(queue):
+            return sum(1 for _ in iter(mailbox.take, None))
+        return self.server.purge(queue)
+
     def basic_publish(self, message: Fields, exchange: str, routing_key: str, **_: Any) -> None:
-        self._inplace_augment_message(message, exchange, routing_key)
-        failed_id = message["properties"].pop(FAILED_ID, None)
-        identity: Fields = {"messageId": failed_id or message["properties"]["delivery_tag"]}
+        properties, tag = message["properties"], os.urandom(16).hex()
+        body, encoding = self.encode_body(message["body"], self.body_encoding)
+        message["body"] = body
+        properties.update(body_encoding=encoding, delivery_tag=tag)
+        properties["delivery_info"].update(exchange=exchange, routing_key=routing_key)
+        if self.server.prefix:
+            properties[PREFIX] = self.server.prefix
+        failed_id = properties.pop(FAILED_ID, None)
+        identity: Fields = {"messageId": failed_id or tag}
         if failed_id:
             identity["once"] = True
         try:
@@ -112,7 +119,7 @@ class Channel(ConsumingChannel):
         except Unavailable as error:
             # `once` needs all brokers. An exchange may have passed the message to another queue.
             if failed_id or exchange or not error._had_no_effect:
-                message["properties"][FAILED_ID] = identity["messageId"]
+                properties[FAILED_ID] = identity["messageId"]
             raise
 
     def _persist(self, send: Callable[[], T]) -> T:
@@ -136,9 +143,6 @@ class Channel(ConsumingChannel):
                     ) from error
             except Rejected as error:
                 raise OperationalError(str(error)) from error
-
-    def _next_delivery_tag(self) -> str:
-        return os.urandom(16).hex()
 
     def _publish(self, message: Fields, exchange: str, key: str, identity: Fields) -> None:
         routes, topics = self.server.routes, self.server.topics
@@ -165,15 +169,14 @@ class Channel(ConsumingChannel):
         async def look() -> set[str]:
             return self.server.routes.queues(exchange, key)
 
-        patience = self.server.patience(_current.is_in_task())
-        return block(self.server.channel("celery").repeat(look, patience))
+        return block(self.server.channel("celery").repeat(look, self.server.patience()))
 
     def _send_transient(self, topic: str, fields: Fields) -> None:
-        is_patient = self.server.patience(_current.is_in_task()) > 0
+        is_patient = self.server.patience() > 0
         self._persist(lambda: _loop.run(self.server.topics.send(topic, fields, is_patient)))
 
     def _send_job(self, queue: str, message: Fields, identity: Fields) -> None:
-        channel = self.server.sender(queue, _current.is_in_task())
+        channel = self.server.sender(queue)
         arguments = self.server.routes.arguments_of(queue)
         settings = self._persist(lambda: block(channel.repeat(channel.declare, channel.timeout)))
         if checkpoint := _current.checkpoint_for(message["headers"]):
@@ -184,12 +187,7 @@ class Channel(ConsumingChannel):
         with _groups.whole() as group:
             is_stored = self._persist(lambda: group.send(channel, job, self._persist))
         if is_stored and "keys" in job:
-            self.server.sightings.note(job["keys"], queue)
-
-    def _purge(self, queue: str) -> int:
-        if mailbox := self._mailbox(queue):
-            return sum(1 for _ in iter(mailbox.take, None))
-        return self.server.cancel_queued(queue)
+            self.server.sightings[job["keys"]] = queue
 
 
 class Transport(virtual.Transport):

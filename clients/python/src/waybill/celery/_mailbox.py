@@ -46,8 +46,9 @@ class Topic(AsyncChannel):
 class Topics:
     """The plain topics of a server. Its coroutines run on the background loop."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, patience: float) -> None:
         self._client, self._process = client, os.getpid()
+        self._patience = patience
         self._topics: dict[tuple[Transport, str], Topic] = {}
         self._unsent: set[concurrent.futures.Future[None]] = set()
         self._warned: set[type] = set()
@@ -59,6 +60,7 @@ class Topics:
         if (usual, name) not in self._topics:
             plain = Transport(usual.endpoint, is_blocking=False, for_queues=False)
             self._topics[usual, name] = Topic(QueueSpec(quote(name)), plain, self._client._channel)
+            self._topics[usual, name].timeout = self._patience
         return self._topics[usual, name]
 
     async def send(self, topic: str, fields: Fields, is_patient: bool = True) -> None:

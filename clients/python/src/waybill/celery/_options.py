@@ -2,9 +2,11 @@
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import functools
+from contextvars import ContextVar
 from typing import Any
 
 import celery
+from celery.app import defaults
 from kombu.utils.functional import maybe_list
 
 from .._wire import Fields, log
@@ -27,6 +29,10 @@ REDIS_OPTIONS = {"global_keyprefix", "priority_steps", "queue_order_strategy", "
 KOMBU_OPTIONS = {"max_retries", "interval_start", "interval_step", "interval_max", "errback"}
 KOMBU_OPTIONS |= {"connect_retries_timeout", "callback", "body_encoding", "deadletter_queue"}
 QUEUE_ORDERS = ("round_robin", "priority", "sorted")
+RETRY_POLICY = ("task_publish_retry_policy", "CELERY_TASK_PUBLISH_RETRY_POLICY")
+
+# Whether the user's retry policy alone decides how long the current send waits in an outage.
+follows_policy = ContextVar("waybill follows policy", default=False)
 
 
 class Defaults(dict[str, Any]):
@@ -55,6 +61,19 @@ def change_defaults(sender: Any, **_: object) -> None:
     conf.maps[-1] = conf.defaults[-1] = Defaults(conf.maps[-1], conf)
 
 
+def states_policy(conf: Any, call: Fields) -> bool:
+    """Celery's own default gives up within a second, so it would not outlast a server's restart."""
+    if "timeout" in conf.broker_transport_options:
+        return False
+    retries = conf.task_publish_retry if call.get("retry") is None else call["retry"]
+    return (
+        not retries
+        or bool(call.get("retry_policy"))
+        or conf.task_publish_retry_policy != defaults.DEFAULTS[RETRY_POLICY[0]]
+        or any(name in stated for stated in conf.maps[:-1] for name in RETRY_POLICY)
+    )
+
+
 def check(options: Fields) -> None:
     """Names what has no effect among the options of a connection, once in each process."""
     ignored = sorted(options.keys() - OWN_OPTIONS - REDIS_OPTIONS - KOMBU_OPTIONS)
@@ -62,6 +81,12 @@ def check(options: Fields) -> None:
         ignored.append("queue_order_strategy")
     if ignored:
         warn_once(f"these broker_transport_options have no effect on Waybill: {', '.join(ignored)}")
+    if options.get("global_keyprefix"):
+        warn_once(
+            "global_keyprefix gives no separate queues on Waybill: a worker hands on the tasks of "
+            "other prefixes, but runs those that have none or come from waybill 0.4.0; to keep "
+            "applications apart, replace it with a namespace, as in waybill://HOST/staging"
+        )
     if options.get("first_priority") not in (None, "lowest", "highest"):
         raise ValueError("first_priority in broker_transport_options must be lowest or highest")
     if not OLDEST_TESTED <= tuple(celery.VERSION[:2]) <= NEWEST_TESTED:

@@ -88,6 +88,7 @@ class Request(request.Request):
     def __init__(self, message: Any, *args: Any, **options: Any) -> None:
         self._lease: Lease | None = getattr(message, "lease", None)
         self._course = Course()
+        self._received_at = time.time()
         if self._lease:
             message.properties[DELIVERY] = self._lease.delivery.message.to_fields() | {"body": ""}
             options |= {"on_ack": noop, "on_reject": noop}  # `_settle` takes their place.
@@ -97,8 +98,12 @@ class Request(request.Request):
         except Exception as error:
             # Any other class of error would end the worker.
             raise DecodeError(f"the task has invalid headers: {error!r}") from error
-        if self._lease and self.eta and self.eta.timestamp() > time.time() + 1:
-            self._eta = None  # The server's word counts, as after `waybill job run`.
+
+    @property
+    def eta(self) -> Any:
+        """The server's word counts, as after `waybill job run`."""
+        eta = super().eta
+        return None if self._lease and eta and eta.timestamp() > self._received_at + 1 else eta
 
     def revoked(self) -> bool:
         if self._is_stopped():

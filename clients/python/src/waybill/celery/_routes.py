@@ -41,12 +41,13 @@ class Routes:
         return queue not in self.arguments and bool(UUID.search(queue))
 
     def bind(self, exchange: str, key: str, queue: str) -> None:
-        binding = Binding(exchange, key, queue, self._type_of(exchange) == "topic")
+        is_pattern = self._type_of(exchange) == "topic"
+        binding = Binding(exchange, key, queue, is_pattern, self._shared.prefix)
         if binding in self._bindings:
             return
         self._bindings.add(binding)
         # Celery binds each queue under its own name, and then sends to it without the exchange.
-        if (binding.is_pattern or key != queue) and not self.is_reply_queue(queue):
+        if (is_pattern or key != queue) and not self.is_reply_queue(queue):
             self._shared.bind(binding)
 
     def unbind(self, queue: str, exchange: str | None = None, key: str = "") -> None:

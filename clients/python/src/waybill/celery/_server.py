@@ -6,32 +6,38 @@ import os
 import sys
 import threading
 import time
+from collections.abc import MutableMapping
 from typing import Any
 from urllib.parse import quote
 
+from kombu.utils.functional import LRUCache
 from kombu.utils.url import parse_url
-from msgspec.json import encode
 
+from .. import _manage
 from .._channel import BlockingChannel, Channel, QueueSpec
 from .._client import Client, pod_queue
 from .._errors import Rejected, Unavailable
 from .._transport import block
-from .._wire import Fields, log
-from ._envelope import label_of, name_of
+from .._wire import Duration, Fields, log, seconds
+from ._envelope import label_of, name_of, prefix_of
 from ._mailbox import Mailbox, Topics
-from ._options import warn_once
+from ._options import follows_policy, warn_once
 from ._routes import Routes
-from ._shared import Shared
-from ._sightings import Sightings
+from ._shared import Shared, are_apart, list_all
+
+Address = tuple[str, int]
 
 # The states of a job that is in its queue, as kombu sees it.
 QUEUED = ("scheduled", "retrying", "waiting")
+TIMEOUT_S = 30
+REMEMBERED_MAX = 10_000
 
 
 class Sender(BlockingChannel):
     """Each thread makes its own request. At Celery's pace, sharing one costs more than it saves."""
 
     _doubt = "the task may have been stored"
+    room_s: float
 
     def _begin(self, operation: str) -> threading.Lock:
         (lock := threading.Lock()).acquire()
@@ -46,37 +52,40 @@ class Sender(BlockingChannel):
             except Unavailable as error:
                 if not (waits_for_room and error._is_full):
                     raise
-                await self.transport.pause(error, since, self.transport.endpoint.timeout)
+                await self.transport.pause(error, since, self.room_s)
 
 
 @functools.lru_cache(maxsize=1024)
-def sender_of(channel: Channel, patience: float) -> Sender:
+def sender_of(channel: Channel, patience: float, room_s: float) -> Sender:
     sender = Sender(channel.queue, channel.transport, channel._find)
-    sender.timeout = patience
+    sender.timeout, sender.room_s = patience, room_s
     return sender
 
 
 class Server:
-    def __init__(self, client: Client, is_patient: bool) -> None:
+    def __init__(self, client: Client, patience: Duration, prefix: str) -> None:
         self.client = client
-        self.shared = Shared(client)
+        self.prefix = prefix
+        self._patience = seconds(patience)
+        self.shared = Shared(client, prefix)
         self.routes = Routes(self._serves, self.shared)
-        self.topics = Topics(client)
+        self.topics = Topics(client, self._patience)
         # The back end rpc:// declares its queue on one connection, and reads it on others.
-        self.reply_queues: dict[str, Mailbox] = {}
-        self.sightings = Sightings()
+        self.reply_queues: MutableMapping[str, Mailbox] = LRUCache(REMEMBERED_MAX)
+        # By a task's key, the queue in which it was seen unfinished. Only such a task can be
+        # missed: any other may not be sent yet, or be on another broker.
+        self.sightings: MutableMapping[str, str] = LRUCache(REMEMBERED_MAX)
         self.has_worker = False
-        self._is_patient = is_patient
 
     def channel(self, queue: str, is_blocking: bool = True) -> Channel:
         return self.client._channel(QueueSpec(name_of(queue)), is_blocking)
 
-    def patience(self, is_in_task: bool = False) -> float:
-        """Outside a worker, Celery's retry policy decides how long a send waits in an outage."""
-        return self.client._timeout if is_in_task or self.has_worker or self._is_patient else 0
+    def patience(self) -> float:
+        """Returns how long a call waits in an outage before Celery sees an error."""
+        return 0 if follows_policy.get() and not self.has_worker else self._patience
 
-    def sender(self, queue: str, is_in_task: bool = False) -> Channel:
-        return sender_of(self.channel(queue), self.patience(is_in_task))
+    def sender(self, queue: str) -> Channel:
+        return sender_of(self.channel(queue), self.patience(), self._patience)
 
     def probe(self) -> None:
         """Raises `Unavailable` unless the server accepts connections."""
@@ -84,41 +93,48 @@ class Server:
 
     def size(self, queue: str, is_patient: bool = True) -> int | None:
         """Returns None if the queue does not exist."""
-        response = self._call(queue, "GET", "counts", is_patient=is_patient)
+        response = self._read(queue, "counts", is_patient)
         return sum(response["counts"][state] for state in QUEUED) if response else None
 
     def find_task(self, queue: str, id: str, is_patient: bool = True) -> Fields:
         """Returns the status of a task's newest job, or nothing."""
-        path = f"keys/{quote(label_of(id), safe='')}"
-        return self._call(queue, "GET", path, is_patient=is_patient)
+        return self._read(queue, f"keys/{quote(label_of(id), safe='')}", is_patient)
 
     def cancel_task(self, queue: str, id: str) -> bool:
         is_queued = self.find_task(queue, id).get("state") in QUEUED
         return is_queued and self.cancel_queued(queue, key=label_of(id)) > 0
 
+    def purge(self, queue: str) -> int:
+        """Leaves the tasks of other prefixes."""
+        if self.size(queue) is None:
+            return 0
+        if not self.prefix:
+            return self.cancel_queued(queue)
+        channel, count = self.sender(queue), 0
+        for state in QUEUED:
+            query = {"state": state, "include": "message", "max": 200}
+            for job in list_all(channel, f"{channel.path}/jobs", "jobs", query):
+                id = job["messageId"]
+                if "message" not in job:  # A page has only so much room for messages.
+                    record = block(_manage.read_record(channel, id))
+                    job.update(record or {})
+                if not are_apart(self.prefix, prefix_of(job.get("message", {}))):
+                    count += block(channel.cancel_unfinished(id))
+        return count
+
     def cancel_queued(self, queue: str, **selection: object) -> int:
         """Cancels the selected jobs that are not running, and returns their number."""
-        count = 0
-        for state in QUEUED:
-            fields = {"state": state, **selection}
-            while response := self._call(queue, "POST", "cancel", encode(fields)):
-                if away := response.get("unavailable"):
-                    raise Unavailable(f"not all brokers have cancelled; repeat the call: {away}")
-                count += response["jobs"]
-                if "next" not in response:
-                    break
-                fields["cursor"] = response["next"]
-        return count
+        channel = self.sender(queue)
+        selections = ({"state": state, **selection} for state in QUEUED)
+        return sum(block(_manage.change(channel, "cancel", fields)) for fields in selections)
 
     def _serves(self, app: Any) -> bool:
         connection = app.connection_for_write()
         return is_waybill(connection) and server_of(connection) is self
 
-    def _call(
-        self, queue: str, method: str, path: str, body: bytes = b"", is_patient: bool = True
-    ) -> Fields:
+    def _read(self, queue: str, path: str, is_patient: bool) -> Fields:
         channel = self.channel(queue)
-        call = functools.partial(channel.transport.call, method, f"{channel.path}/{path}", body)
+        call = functools.partial(channel.transport.call, "GET", f"{channel.path}/{path}")
         try:
             return block(channel.repeat(call, self.patience()) if is_patient else call(timeout=2))
         except Rejected as error:
@@ -127,7 +143,7 @@ class Server:
             raise
 
 
-def server_of(connection: Any, heeds_prefix: bool = True) -> Server:
+def server_of(connection: Any) -> Server:
     """The parts that the URL of kombu's connection lacks come from the library's variables."""
     endpoint, tls, options = None, connection.ssl, connection.transport_options
     addresses = addresses_of(connection)
@@ -137,21 +153,21 @@ def server_of(connection: Any, heeds_prefix: bool = True) -> Server:
     if tls:
         endpoint = endpoint or os.environ.get("WAYBILL_ENDPOINT") or "127.0.0.1:8081"
         endpoint = f"https://{endpoint.rpartition('://')[2]}"
-    prefix = options.get("global_keyprefix") if heeds_prefix else None
     return shared_server(
         os.getpid(),
         tuple(addresses[1:]),
-        "timeout" in options,
+        options.get("timeout", TIMEOUT_S),
+        str(options.get("global_keyprefix") or ""),
         endpoint=endpoint,
         access_key=connection.userid,
         secret_key=connection.password,
         tls_ca=(tls.get("ca_certs") or tls.get("ssl_ca_certs")) if isinstance(tls, dict) else None,
-        namespace=namespace_of(connection.virtual_host.strip("/"), prefix),
-        timeout=options.get("timeout", options.get("socket_timeout") or 30),
+        namespace=connection.virtual_host.strip("/") or None,
+        timeout=options.get("timeout", options.get("socket_timeout") or TIMEOUT_S),
     )
 
 
-def addresses_of(connection: Any) -> list[tuple[str, int]]:
+def addresses_of(connection: Any) -> list[Address]:
     """The library fails over below Celery, which would drop a worker's tasks to reconnect."""
     if not connection.hostname:
         return []
@@ -167,23 +183,9 @@ def addresses_of(connection: Any) -> list[tuple[str, int]]:
     return addresses if address in addresses else [address, *addresses]
 
 
-def namespace_of(in_url: str, prefix: str | None) -> str | None:
-    """Redis's `global_keyprefix` keeps applications apart, as a namespace does."""
-    if not prefix:
-        return in_url or None
-    name = name_of(prefix.rstrip(":") or prefix)
-    if in_url.isdecimal():  # The number of Redis's database.
-        return f"{in_url}-{name}"
-    of_pod = pod_queue()[0] if is_celery_program() else ""
-    stated = in_url or os.environ.get("WAYBILL_NAMESPACE") or of_pod
-    if stated and stated != name:
-        warn_once(f"global_keyprefix has no effect, since the namespace {stated} takes its place")
-    return stated or name
-
-
 @functools.cache
 def shared_server(
-    _process: int, fallbacks: tuple[tuple[str, int], ...], is_patient: bool, **settings: Any
+    _process: int, fallbacks: tuple[Address, ...], patience: Duration, prefix: str, **settings: Any
 ) -> Server:
     if (namespace := settings["namespace"] or "").isdecimal():
         log.warning(
@@ -196,7 +198,7 @@ def shared_server(
     client._fallbacks = fallbacks
     if is_celery_program():
         client._follow_pod(pod_queue()[1])
-    return Server(client, is_patient)
+    return Server(client, patience, prefix)
 
 
 def is_celery_program() -> bool:

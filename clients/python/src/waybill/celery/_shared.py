@@ -8,9 +8,10 @@ import hashlib
 import math
 import time
 from collections.abc import Iterator
+from typing import TypeVar
 from urllib.parse import urlencode
 
-from msgspec import Struct
+from msgspec import DecodeError, Struct
 from msgspec.json import decode, encode
 
 from .._channel import Channel, QueueSpec
@@ -21,6 +22,8 @@ from .._wire import Fields
 from . import _loop
 from ._envelope import name_of
 from ._options import warn_once
+
+T = TypeVar("T")
 
 QUEUE = "celery-shared"
 # A sender uses the bindings for this long, so whoever adds one waits for as long.
@@ -34,6 +37,7 @@ class Binding(Struct, frozen=True):
     key: str
     queue: str
     is_pattern: bool = False
+    prefix: str = ""
 
     def path(self) -> str:
         digest = hashlib.sha256(encode(self)).hexdigest()[:16]
@@ -42,8 +46,9 @@ class Binding(Struct, frozen=True):
 
 
 class Shared:
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, prefix: str) -> None:
         self._client = client
+        self.prefix = prefix
         self._bindings: set[Binding] | None = None
         self._fresh_until = -math.inf
 
@@ -53,9 +58,11 @@ class Shared:
         if self._bindings is not None and now < self._fresh_until:
             return self._bindings
         try:
-            schedules = self._list(f"queues/{QUEUE}/schedules", "schedules", {"max": 1000})
+            channel = self._channel(is_blocking=True)
+            schedules = list_all(channel, f"queues/{QUEUE}/schedules", "schedules", {"max": 1000})
             jobs = [entry["job"] for entry in schedules if entry["job"].get("tag") == "binding"]
-            self._bindings = {decode(job["body"], type=Binding) for job in jobs}
+            found = filter(None, (read(job, Binding) for job in jobs))
+            self._bindings = {it for it in found if not are_apart(it.prefix, self.prefix)}
             self._fresh_until = now + FRESH_S
         except Rejected as error:
             warn("a send reaches only the queues that its own process has bound", error)
@@ -105,30 +112,45 @@ class Shared:
         """Yields the ids of tasks, newest first. Raises `Unavailable` if some may be missing."""
         query = {"state": "cancelled", "tag": "revocation", "include": "message", "max": 200}
         try:
-            for job in self._list(f"{self._channel(is_blocking=True).path}/jobs", "jobs", query):
+            channel = self._channel(is_blocking=True)
+            for job in list_all(channel, f"{channel.path}/jobs", "jobs", query):
                 if "message" in job and job["endedAt"] >= since_ms:
-                    yield from decode(job["message"]["body"], type=list[str])
+                    yield from read(job["message"], list[str]) or ()
         except Rejected as error:
             warn("this worker learns revocations only from running workers", error)
 
-    def _list(self, path: str, name: str, query: Fields) -> Iterator[Fields]:
-        transport = self._channel(is_blocking=True).transport
-        while True:
-            try:
-                page = block(transport.call("GET", f"{path}?{urlencode(query)}", timeout=LIST_S))
-            except Rejected as error:
-                if error.code.endswith("NOT_FOUND"):  # Nobody has stored anything yet.
-                    return
-                raise
-            yield from page[name]
-            if "next" not in page:
-                break
-            query = query | {"cursor": page["next"]}
-        if away := page.get("unavailable"):
-            raise Unavailable(f"not all brokers respond: {away}")
-
     def _channel(self, is_blocking: bool) -> Channel:
         return self._client._channel(QueueSpec(QUEUE), is_blocking)
+
+
+def are_apart(prefix: str, other: object) -> bool:
+    """0.4.0 ignored `global_keyprefix`, so whatever has none may belong to any application."""
+    return bool(prefix and other) and prefix != other
+
+
+def list_all(channel: Channel, path: str, name: str, query: Fields) -> Iterator[Fields]:
+    while True:
+        try:
+            page = block(channel.transport.call("GET", f"{path}?{urlencode(query)}", b"", LIST_S))
+        except Rejected as error:
+            if error.code.endswith("NOT_FOUND"):  # Nobody has stored anything yet.
+                return
+            raise
+        yield from page[name]
+        if "next" not in page:
+            break
+        query = query | {"cursor": page["next"]}
+    if away := page.get("unavailable"):
+        raise Unavailable(f"not all brokers respond: {away}")
+
+
+def read(job: Fields, kind: type[T]) -> T | None:
+    """One bad entry must not stop every worker and sender."""
+    try:
+        return decode(job.get("body") or "", type=kind)
+    except DecodeError as error:
+        warn_once(f"ignoring an invalid entry in the queue {QUEUE}: {error}")
+        return None
 
 
 def warn(consequence: str, error: Rejected) -> None:

@@ -18,9 +18,8 @@ from kombu.utils.imports import symbol_by_name
 
 from .. import _manage
 from .._attempt import Outcome
-from .._channel import JOB_TIMEOUT_MS
 from .._client import pod_queue
-from .._errors import Error, Rejected, Unavailable
+from .._errors import Rejected, Unavailable
 from .._outcomes import Snooze, nack_for
 from .._wire import log
 from . import _loop
@@ -30,7 +29,7 @@ from ._intake import RELEASE
 from ._options import stated_first_priority, warn_once
 from ._request import Request
 from ._routes import task_queues
-from ._server import is_waybill, server_of
+from ._server import is_waybill
 
 # The longest that a queue can have.
 JOB_TIMEOUT_MAX_MS = 365 * 86_400_000
@@ -112,6 +111,12 @@ class Step(bootsteps.StartStopStep):
             warn_once(
                 "unlike with priority_steps on Redis, a priority counts only within its queue"
             )
+        arguments = map(self._channel.server.routes.arguments_of, queues)
+        if not stated_first_priority(options) and any(map(has_rabbitmq_priorities, arguments)):
+            warn_once(
+                "in a queue with max_priority or of the type quorum, the highest priority goes "
+                "first, unlike on Redis; state first_priority in broker_transport_options"
+            )
         limited = [self._consumer.controller, *self._app.tasks.values()]
         longest_s = max(owner.time_limit or owner.soft_time_limit or 0 for owner in limited)
         for queue in queues:
@@ -119,7 +124,6 @@ class Step(bootsteps.StartStopStep):
                 ends = self._ends[name_of(queue)] = Ends(self._consumer, self._channel, queue)
                 self._background.append(_loop.start(ends.follow()))
                 self._background.append(_loop.start(self._lift_timeout(queue, longest_s)))
-                self._name_differences(queue)
 
     def on_pod_deleted(self) -> None:
         """Begins a warm shutdown, with the exit code 0."""
@@ -148,36 +152,13 @@ class Step(bootsteps.StartStopStep):
             with contextlib.suppress(Rejected):  # The queue is an administrator's.
                 await channel.repeat(lift)
                 return
-        timeout_s = (timeout_ms or JOB_TIMEOUT_MS) / 1000
-        if longest_s > timeout_s or not (longest_s or timeout_ms):
+        if timeout_ms is None or longest_s * 1000 > timeout_ms:
             log.warning(
-                "Celery lets a task run for longer than the %d s after which queue %s retries "
-                "it; run `waybill queue update %s --job-timeout %s`, or set the JobQueue's",
-                *(
-                    timeout_s,
-                    queue,
-                    name_of(queue),
-                    f"{longest_s + 60:.0f}s" if longest_s else "365d",
-                ),
+                "Celery may let a task run for longer than %s, after which queue %s retries it; "
+                "run `waybill queue update %s --job-timeout %s`, or set the JobQueue's",
+                f"{timeout_ms // 1000} s" if timeout_ms else "the default job timeout",
+                *(queue, name_of(queue), f"{longest_s + 60:.0f}s" if timeout_ms else "365d"),
             )
-
-    def _name_differences(self, queue: str) -> None:
-        connection, server = self._consumer.conninfo, self._channel.server
-        is_stated = stated_first_priority(connection.transport_options) is not None
-        if not is_stated and has_rabbitmq_priorities(server.routes.arguments_of(queue)):
-            warn_once(
-                "in a queue with max_priority or of the type quorum, the highest priority goes "
-                "first, unlike on Redis; state first_priority in broker_transport_options"
-            )
-        if connection.transport_options.get("global_keyprefix"):
-            plain = server_of(connection, heeds_prefix=False)
-            with contextlib.suppress(Error):
-                if plain is not server and (count := plain.size(queue, is_patient=False)):
-                    log.warning(
-                        "%d tasks wait in the queue %s that has no prefix; if this application "
-                        "sent them with waybill 0.4.0, run a worker without global_keyprefix",
-                        *(count, queue),
-                    )
 
     def _adapt_tasks(self) -> None:
         for task in self._app.tasks.values():

@@ -9,13 +9,12 @@ from collections.abc import Iterator
 from typing import Any
 
 from celery import signals
-from celery._state import get_current_worker_task
 
 from .._channel import Channel
 from .._errors import Error
 from .._transport import block
 from .._wire import Fields
-from ._current import delivery
+from ._current import delivery, running_task
 from ._routes import UUID
 
 # With a back end that cannot count, this task waits for a chord's header and sends its body.
@@ -33,7 +32,7 @@ def on_prerun(task: Any, **_: object) -> None:
 
 def identify(headers: Fields, channel: Channel) -> Fields:
     """Returns `messageId` and `once` for a successor of the running task, and otherwise nothing."""
-    task = get_current_worker_task()
+    task = running_task()
     successors: Successors | None = task and task.request.get("_waybill_successors")
     return successors.identify(headers, channel) if successors and "task" in headers else {}
 
