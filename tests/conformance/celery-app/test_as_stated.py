@@ -3,7 +3,7 @@
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import celery
@@ -239,14 +239,14 @@ def test_bad_shared_entries_stop_nobody(site, server) -> None:
 
 
 def test_bad_input_ends_no_worker(site, server) -> None:
-    site.worker()
-    [reply] = site.app.control.add_consumer("TBW102", **ANSWERED)
-    assert "belongs to the system" in reply["w1@shop"]["error"]
+    site.worker("-c 1 -Q celery")
+    site.app.control.add_consumer("TBW102")
+    until("it is refused", lambda: "goes on without queue TBW102" in site.log())
     body = {"properties": {"delivery_info": {"routing_key": ""}}}
     path = "topics/%25TRANSIENT%25celery-broadcasts/messages"
     server.call(path, {"tag": "celery.pidbox", "body": body})
     assert site.inspect().ping()
-    long_ago = datetime(1960, 1, 1, tzinfo=timezone.utc)
+    long_ago = datetime(1960, 1, 1, tzinfo=UTC)
     assert get(add.apply_async([1, 1], eta=long_ago, headers={"traceparent": "\x01"})) == 2
 
 

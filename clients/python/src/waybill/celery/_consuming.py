@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from kombu.transport import virtual
 
 from .._attempt import Outcome
-from .._errors import Unavailable
+from .._errors import Rejected, Unavailable
 from .._outcomes import Fail, Snooze, nack_for
 from .._transport import block
 from .._wire import log
@@ -92,10 +92,13 @@ class ConsumingChannel(virtual.Channel):
         self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **options: Any
     ) -> None:
         mailbox = self._mailbox(queue)
-        if self._intake.lanes and not mailbox:
-            # A refusal fails only the command `add_consumer`. In the session, it ends the worker.
-            with contextlib.suppress(Unavailable):
-                block(self.server.channel(queue).declare())
+        if self.owner and self._intake.lanes and not mailbox:
+            try:
+                with contextlib.suppress(Unavailable):
+                    block(self.server.channel(queue).declare())
+            except Rejected as error:  # One `add_consumer` would end all workers.
+                log.error("this worker goes on without queue %s: %s", queue, error)
+                return
         self._subscriptions[consumer_tag] = subscription = Subscription(queue, no_ack, callback)
         if mailbox:
             deliver = functools.partial(self._deliver, consumer_tag, mailbox)
