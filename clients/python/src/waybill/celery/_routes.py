@@ -61,9 +61,9 @@ class Routes:
                 if binding in shared:
                     self._shared.unbind(binding)
 
-    def queues(self, exchange: str, key: str) -> set[str]:
+    def queues(self, exchange: str, key: str, shared: set[Binding]) -> set[str]:
         is_pattern = self._type_of(exchange) == "topic"
-        bindings = [*self._bindings, *self._shared.bindings()]
+        bindings = [*self._bindings, *shared]
         for queue, stated in bindings_of(self._apps(), exchange):
             bindings.append(Binding(exchange, stated.routing_key, queue.name, is_pattern))
         return {

@@ -18,7 +18,7 @@ from .._channel import Channel, QueueSpec
 from .._client import Client
 from .._errors import Rejected, Unavailable
 from .._transport import block
-from .._wire import Fields
+from .._wire import Fields, log
 from . import _loop
 from ._envelope import name_of
 from ._options import warn_once
@@ -74,6 +74,11 @@ class Shared:
             self._fresh_until = time.monotonic() + AWAY_PAUSE_S
         return self._bindings
 
+    def do_without_bindings(self, error: Unavailable) -> None:
+        log.warning("for now, a send reaches only the queues that this process knows: %s", error)
+        self._bindings = set()
+        self._fresh_until = time.monotonic() + AWAY_PAUSE_S
+
     def bind(self, binding: Binding) -> None:
         """An outage holds up neither a worker's start nor a send that needs no exchange."""
 
@@ -107,6 +112,8 @@ class Shared:
                 block(sender.cancel(block(sender.send(job))))
         except Rejected as error:
             warn("only the running workers remember a revocation", error)
+        except Unavailable as error:
+            log.warning("only the running workers remember this revocation: %s", error)
 
     def revoked(self, since_ms: float) -> Iterator[str]:
         """Yields the ids of tasks, newest first. Raises `Unavailable` if some may be missing."""
