@@ -26,7 +26,8 @@ fn only_a_death_is_reported_with_the_clients_load() {
 
 #[test]
 fn a_suspect_limits_the_messages_of_other_brokers_until_it_is_done() {
-    let (mut world, suspect) = (World::new(), handle(0, 77));
+    let mut world = World::new();
+    let suspect = handle(0, 77);
     world.hold(&suspect, Mode::Renew);
     world.core.limit_load(HOLDER, &[received(suspect.clone(), Mode::Renew)], 2);
     assert!(admits(&mut world, "other", 1, None));
@@ -70,7 +71,8 @@ fn the_sessions_of_one_worker_and_user_die_with_one_load() {
 
 #[test]
 fn a_suspect_limits_the_other_queues_of_its_worker() {
-    let (mut world, suspect) = (World::new(), handle(0, 77));
+    let mut world = World::new();
+    let suspect = handle(0, 77);
     world.hold_for(VIDEOS, &suspect, Mode::Renew);
     world.core.limit_load(VIDEOS, &[received(suspect.clone(), Mode::Renew)], 1);
     let offer = Offer { broker: "other", messages: 1, leases_max: None };
