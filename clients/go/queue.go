@@ -30,6 +30,7 @@ type QueueOptions struct {
 	StallTimeout           time.Duration // the longest time without progress or a checkpoint
 	ExpireAfter            time.Duration // no attempt begins later than this after a job is due
 	KeepFailed             time.Duration // a failed job can be redriven; by default for 30 days
+	KeepResults            time.Duration // a result stays at least, however short space is
 	ConcurrencyLimit       int           // the most running jobs, over all workers
 	TenantConcurrencyLimit int           // the same for each tenant
 	RateLimit              string        // at which jobs begin, such as "10/s", "30/m" or "100/h"
@@ -53,6 +54,7 @@ type queueSettings struct {
 	Ordered                bool   `json:"ordered,omitzero"`
 	StallTimeoutMs         int64  `json:"stallTimeoutMs,omitzero"`
 	KeepFailedMs           int64  `json:"keepFailedMs,omitzero"`
+	KeepResultsMs          int64  `json:"keepResultsMs,omitzero"`
 	ConcurrencyLimit       int    `json:"concurrencyLimit,omitzero"`
 	TenantConcurrencyLimit int    `json:"tenantConcurrencyLimit,omitzero"`
 	RateLimit              string `json:"rateLimit,omitzero"`
@@ -82,6 +84,7 @@ func (o QueueOptions) settings() queueSettings {
 		Ordered:                o.Ordered,
 		StallTimeoutMs:         millis(o.StallTimeout),
 		KeepFailedMs:           millis(o.KeepFailed),
+		KeepResultsMs:          millis(o.KeepResults),
 		ConcurrencyLimit:       o.ConcurrencyLimit,
 		TenantConcurrencyLimit: o.TenantConcurrencyLimit,
 		RateLimit:              o.RateLimit,

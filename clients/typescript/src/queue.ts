@@ -49,6 +49,8 @@ export interface QueueOptions {
   expireAfterMs?: number | undefined;
   /** The time for which a failed job can be redriven; by default 30 days. */
   keepFailedMs?: number | undefined;
+  /** The time for which a result stays at least, however short space is. */
+  keepResultsMs?: number | undefined;
   /** The most running jobs, over all workers. */
   concurrencyLimit?: number | undefined;
   /** The most running jobs of one tenant. */

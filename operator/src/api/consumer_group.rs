@@ -95,6 +95,10 @@ pub struct ConsumerGroupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::KEEP_FAILED.least(), max = settings::KEEP_FAILED.most()))]
     pub keep_failed_ms: Option<i64>,
+    /// How long a result stays at least, in milliseconds, however short space is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::KEEP_RESULTS.least(), max = settings::KEEP_RESULTS.most()))]
+    pub keep_results_ms: Option<i64>,
     /// Whether deliveries have the property `WAYBILL_DELIVERY`, with which a worker on any client
     /// can report over HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -99,6 +99,11 @@ pub struct JobQueueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('87600h')").message("must be from 1s to 87600h"))]
     pub keep_failed: Option<Duration>,
+    /// How long a result stays at least, however short space is. Results then count against the
+    /// queue in a full log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('87600h')").message("must be from 1s to 87600h"))]
+    pub keep_results: Option<Duration>,
     /// Jobs that all workers together may run at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::MAX_LEASES.least(), max = settings::MAX_LEASES.most()))]

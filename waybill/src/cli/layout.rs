@@ -40,7 +40,10 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
         &["queue create", "queue update"],
         &[
             ("Limits", "concurrency-limit rate-limit tenant-concurrency-limit tenant-rate-limit"),
-            ("Backlog", "expire-after keep-failed max-unfinished max-unfinished-bytes"),
+            (
+                "Backlog",
+                "expire-after keep-failed keep-results max-unfinished max-unfinished-bytes",
+            ),
         ],
     ),
     (
@@ -93,7 +96,7 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
         &[
             ("Limits", "max-leases max-rate priority-factor"),
             ("Tenants", "fairness-key fairness-weights max-key-leases max-key-rate"),
-            ("Backlog", "paused expire-after on-expiry keep-failed topics"),
+            ("Backlog", "paused expire-after on-expiry keep-failed keep-results topics"),
             (
                 "Leases",
                 "renew invisible-duration consume-timeout-minutes renew-max-time batch-max \

@@ -44,6 +44,11 @@ const PAGE: u64 = 256;
 pub(super) struct AwaitedMessages(BTreeMap<QueueKey, u64>);
 
 impl AwaitedMessages {
+    pub(super) fn keep_from(&mut self, key: QueueKey, offset: u64) {
+        let first = self.0.entry(key).or_insert(offset);
+        *first = offset.min(*first);
+    }
+
     pub(super) fn added_to(&self, mut pins: Pins) -> Pins {
         for (key, first) in &self.0 {
             let from = &mut pins.entry(*key).or_default().from;
@@ -131,8 +136,7 @@ impl Retainer {
                 continue;
             }
             left -= u64::from(entry.len);
-            let first = awaited.0.entry(key).or_insert(entry.offset);
-            *first = entry.offset.min(*first);
+            awaited.keep_from(key, entry.offset);
             if let Some(next) = tail.pop(store)? {
                 offers.insert((bytes + u64::from(next.len), key), (next, tail));
             }

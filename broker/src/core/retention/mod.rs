@@ -39,6 +39,7 @@ mod awaited;
 mod failed;
 mod forecast;
 mod ids;
+mod kept_results;
 mod lanes;
 mod leases;
 mod lite_expiry;

@@ -187,11 +187,12 @@ impl Retention<'_> {
         uptime: &Uptime,
     ) -> Result<Choice, StoreError> {
         let retainer = &*self.retainer;
-        let awaited = if space.spares_results {
+        let mut awaited = if space.spares_results {
             retainer.awaited(space, uptime).await?
         } else {
             AwaitedMessages::default()
         };
+        retainer.keep_results(&mut awaited, uptime)?;
         let ids = retainer.pinned_ids(space.share_of_ids(), uptime).await?;
         let mut keep = PinScope::Waiting;
         let mut pins = ids.added_to(awaited.added_to(retainer.pins(keep, space.arrivals).await));
@@ -229,7 +230,8 @@ impl Retention<'_> {
             return Ok(None);
         }
         let Some(until) = space.early_reach(retainer.first_to_keep()?) else { return Ok(None) };
-        let awaited = retainer.awaited(space, uptime).await?;
+        let mut awaited = retainer.awaited(space, uptime).await?;
+        retainer.keep_results(&mut awaited, uptime)?;
         let keep = PinScope::All;
         let ids = retainer.pinned_ids(space.share_of_ids(), uptime).await?;
         let pins = ids.added_to(awaited.added_to(retainer.pins(keep, Arrivals::All).await));

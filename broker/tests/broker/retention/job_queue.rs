@@ -15,13 +15,13 @@ const DAY: i64 = 24 * HOUR;
 const TENANT: &str = "tenant";
 
 /// Creates the job queue `t`.
-async fn create(rig: &Rig, settings: &Settings) {
+pub(super) async fn create(rig: &Rig, settings: &Settings) {
     let definition = Definition::new("t", settings).unwrap();
     rig.ok(QueueRequest::Complete(Box::new(definition)).command()).await;
 }
 
 /// Ends the next job.
-async fn end(rig: &Rig, outcome: JobOutcome) {
+pub(super) async fn end(rig: &Rig, outcome: JobOutcome) {
     let got = rig.pop("t", "t", 1, HOUR).await.pop().expect("a job");
     let error = matches!(outcome, JobOutcome::Fail).then(|| "broken".to_owned());
     let mut request = reports([(&got, Report { error, ..outcome.into() })]);
@@ -29,7 +29,7 @@ async fn end(rig: &Rig, outcome: JobOutcome) {
     assert_eq!(codes(&rig.ok(request).await), [response::SUCCESS]);
 }
 
-async fn status(rig: &Rig, id: &str) -> Option<JobStatus> {
+pub(super) async fn status(rig: &Rig, id: &str) -> Option<JobStatus> {
     let answer = rig.call(status_request("t", "t", JobName::Id(id), 0)).await;
     (answer.code != response::QUERY_NOT_FOUND).then(|| answer.json().unwrap())
 }
@@ -239,14 +239,14 @@ async fn a_schedule_outlives_the_segment_that_stored_it() {
     assert!(matches!(&ids[..], [id] if id.starts_with("cron/s/")), "{ids:?}");
 }
 
-fn rig_of(segments: u64) -> Rig {
+pub(super) fn rig_of(segments: u64) -> Rig {
     Rig::with(move |config| {
         small(config);
         config.log_bytes_max = segments * SEGMENT;
     })
 }
 
-async fn succeed_with(rig: &Rig, bytes: usize) {
+pub(super) async fn succeed_with(rig: &Rig, bytes: usize) {
     let got = rig.pop("t", "t", 1, HOUR).await.pop().expect("a job");
     let mut request = reports([(&got, super::rows::result(bytes))]);
     request.ext.set("consumerGroup", "t");
@@ -254,7 +254,7 @@ async fn succeed_with(rig: &Rig, bytes: usize) {
 }
 
 /// Pushes everything that is not pinned out of a log of four segments.
-async fn displace(rig: &Rig) {
+pub(super) async fn displace(rig: &Rig) {
     fill(rig, "noisy", 0, 50).await;
     while dropped(rig).await > 0 {}
 }

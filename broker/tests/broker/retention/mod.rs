@@ -9,6 +9,7 @@ mod pins;
 mod rows;
 mod running_jobs;
 mod small_disk;
+mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -91,6 +91,7 @@ class Queue:
         stall_timeout: The longest time without progress or a checkpoint.
         expire_after: No attempt begins this long after a job is due.
         keep_failed: The time for which a failed job can be redriven; by default 30 days.
+        keep_results: The time for which a result stays at least, however short space is.
         concurrency_limit: The most running jobs, over all workers.
         tenant_concurrency_limit: The same for each tenant.
         rate_limit: The most attempts a second, or a text such as `"30/m"`.
@@ -113,6 +114,7 @@ class Queue:
         stall_timeout: Duration | None = None,
         expire_after: Duration | None = None,
         keep_failed: Duration | None = None,
+        keep_results: Duration | None = None,
         concurrency_limit: int | None = None,
         tenant_concurrency_limit: int | None = None,
         rate_limit: float | str | None = None,
@@ -129,6 +131,7 @@ class Queue:
             stall_timeout=stall_timeout,
             expire_after=expire_after,
             keep_failed=keep_failed,
+            keep_results=keep_results,
             concurrency_limit=concurrency_limit,
             tenant_concurrency_limit=tenant_concurrency_limit,
             rate_limit=rate_limit,

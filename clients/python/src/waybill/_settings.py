@@ -17,6 +17,7 @@ class QueueSettings(TypedDict, total=False):
     stall_timeout: Duration | None
     expire_after: Duration | None
     keep_failed: Duration | None
+    keep_results: Duration | None
     concurrency_limit: int | None
     tenant_concurrency_limit: int | None
     rate_limit: float | str | None
@@ -34,6 +35,7 @@ FIELD_NAMES = {
     "stall_timeout": "stallTimeoutMs",
     "expire_after": "expireAfterMs",
     "keep_failed": "keepFailedMs",
+    "keep_results": "keepResultsMs",
     "concurrency_limit": "concurrencyLimit",
     "tenant_concurrency_limit": "tenantConcurrencyLimit",
     "rate_limit": "rateLimit",

@@ -190,6 +190,16 @@ settings! {
         absent: Absent::Means("30d in a job queue, and otherwise as long as other messages"),
     }
 
+    /// How long a result stays at least, however short space is
+    KEEP_RESULTS {
+        key: "waybill.keep.results",
+        option: "keep-results",
+        field: "keepResultsMs",
+        label: "results stay for",
+        kind: Kind::Millis(1_000, 315_360_000_000),
+        absent: Absent::Means("as long as other messages"),
+    }
+
     /// Whether deliveries have the property WAYBILL_DELIVERY, with which a worker on any client
     /// can report over HTTP
     DELIVERY_TOKEN {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
+use waybill_protocol::group_settings::KEEP_RESULTS;
 use waybill_protocol::internal::job_queue::keep_failed_ms;
+use waybill_protocol::job::results;
 use waybill_protocol::names::dlq_topic;
 
 use super::tally::{Measurement, Tally, Usage};
@@ -45,6 +47,7 @@ struct Scans {
     queued: Option<Scan<()>>,
     /// The delayed jobs that a group wants, and those that all have cancelled.
     delayed: Option<Scan<(Usage, u64)>>,
+    /// The dead letters and results that stay for a time of their own.
     failed: Option<Scan<u64>>,
 }
 
@@ -83,7 +86,7 @@ impl Appender {
             scans.delayed = Some(scanner.finish(found));
         }
         if is_due(scans.failed, urgency) {
-            let found = scanner.failed_bytes().await?;
+            let found = scanner.failed_bytes().await? + scanner.result_bytes().await?;
             scans.failed = Some(scanner.finish(found));
         }
         let queued = scanner.queued().await?;
@@ -192,6 +195,24 @@ impl Scanner<'_> {
             let first = state.redrive_marks.first_open(key, min..end);
             self.reads += first - min;
             bytes += self.sum(key, first..end, |_| true).await?.bytes;
+        }
+        Ok(bytes)
+    }
+
+    /// Estimates the size of the results that the topic's groups pin.
+    async fn result_bytes(&mut self) -> Result<u64, StoreError> {
+        let state = self.state;
+        let mut bytes = 0;
+        for of in state.topic_queues(self.topic.id).group_topics() {
+            let Some(group) = state.catalog.group(&of.group_name) else { continue };
+            let Some(keep_ms) = KEEP_RESULTS.number(&group.config.attributes) else { continue };
+            let Some(topic) = state.catalog.topic(&results::topic(&of.group_name)) else {
+                continue;
+            };
+            let key = QueueKey { topic: topic.id, queue: 0 };
+            let since_ms = state.date().saturating_sub(keep_ms);
+            let first = state.first_after(key, |stored_ms| stored_ms < since_ms)?;
+            bytes += self.estimate_bytes(key, first..state.store.bounds(key).1).await?;
         }
         Ok(bytes)
     }

@@ -136,6 +136,14 @@ pub const FIELDS: &[Field] = &[
         target: Target::Attribute(&rows::KEEP_FAILED),
     },
     Field {
+        name: "keepResultsMs",
+        option: "keep-results",
+        label: "results stay for",
+        meaning: "How long a result stays at least, however short space is",
+        kind: Kind::Millis,
+        target: Target::Attribute(&rows::KEEP_RESULTS),
+    },
+    Field {
         name: "concurrencyLimit",
         option: "concurrency-limit",
         label: "concurrency limit",

@@ -67,6 +67,12 @@ public final class QueueSettings {
         fields.deepCopy().put("keepFailedMs", Checks.milliseconds("keepFailed", time)));
   }
 
+  /** Sets how long a result stays at least, however short space is. */
+  public QueueSettings keepResults(Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put("keepResultsMs", Checks.milliseconds("keepResults", time)));
+  }
+
   /** Sets how many jobs all workers together may run. */
   public QueueSettings concurrencyLimit(int count) {
     return new QueueSettings(fields.deepCopy().put("concurrencyLimit", count));

@@ -53,6 +53,7 @@ record WaybillProperties(
       Duration stallTimeout,
       Duration expireAfter,
       Duration keepFailed,
+      Duration keepResults,
       Integer concurrencyLimit,
       Integer tenantConcurrencyLimit,
       String rateLimit,
@@ -70,6 +71,7 @@ record WaybillProperties(
       settings = with(settings, QueueSettings::stallTimeout, stallTimeout);
       settings = with(settings, QueueSettings::expireAfter, expireAfter);
       settings = with(settings, QueueSettings::keepFailed, keepFailed);
+      settings = with(settings, QueueSettings::keepResults, keepResults);
       settings = with(settings, QueueSettings::concurrencyLimit, concurrencyLimit);
       settings = with(settings, QueueSettings::tenantConcurrencyLimit, tenantConcurrencyLimit);
       settings = with(settings, QueueSettings::rateLimit, rateLimit);
