@@ -194,6 +194,7 @@ POD_CANNOT_START = {
 
 CASES: dict[str, list[Case]] = {
     "WaybillBrokerDown": [*gauge("up", BROKER, 1, 0, 2), Silent(one("up", PROXY, step(1, 0)))],
+    "WaybillLogLost": gauge("waybill_broker_log_lost", BROKER, 0, 1, 1),
     "WaybillDiskFull": gauge("waybill_store_disk_full", BROKER, 0, 1, 1),
     "WaybillStoreReopened": counter("waybill_broker_store_reopened_total", BROKER),
     "WaybillDamagedMessages": counter("waybill_broker_damaged_messages_total", BROKER),

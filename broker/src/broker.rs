@@ -24,6 +24,7 @@ use crate::core::state::workers::WorkerTable;
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
 use crate::gate::Gate;
+use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::overrides::Overrides;
 use crate::rates::Rates;
@@ -50,6 +51,10 @@ pub struct Broker {
     clients: Mutex<Clients>,
     /// Connections to `clusterBrokers`.
     pub(crate) cluster: Arc<dyn Transport>,
+    /// The same for SHARE_LOGS. It calls peers that have yet to start, and the backoff after that
+    /// must fail no client's request.
+    pub(crate) greetings: Arc<dyn Transport>,
+    pub(crate) identity: Identity,
     /// The other brokers, by name.
     pub(crate) peers: tokio::sync::Mutex<Option<Arc<crate::peer_list::PeerList>>>,
     pub(crate) absent_keys: parking_lot::Mutex<crate::absent_keys::AbsentKeys>,
@@ -105,6 +110,8 @@ impl Broker {
         let users = crate::users::load(core.state.store())?;
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
+            identity: Identity::load(&core)?,
+            greetings: gate.connect().map_err(unusable)?,
             overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
             routes_writable: AtomicBool::new(true),
             rates: Mutex::new(Rates::new(core.state.now())),
@@ -129,6 +136,13 @@ impl Broker {
             stop: CancellationToken::new(),
         };
         broker.reconfigure(&broker.config)?;
+        broker.log_loss();
+        if broker.gate.config.load().broker_name == broker.name()
+            && let Some(known) = broker.gate.known_logs.get(broker.name())
+        {
+            // After a failed write, `share_logs` stores the row.
+            drop(broker.edit_logs(|row| row.own.compare(known)));
+        }
         Ok(broker)
     }
 
@@ -153,6 +167,9 @@ impl Broker {
     pub fn ready(&self) -> Result<(), String> {
         if self.is_stopping() {
             return Err("the broker is stopping".into());
+        }
+        if let Some(reason) = self.reason_to_refuse() {
+            return Err(reason);
         }
         match self.core().state.store().health() {
             // A broker with a full disk still delivers and accepts acks, so it must stay in
@@ -226,6 +243,7 @@ impl Broker {
 
     fn activate(&self, config: BrokerConfig) {
         self.effective_config.store(Arc::new(config));
+        self.identity.changed.notify_one();
         self.core().state.set_port(self.port.load(Ordering::Relaxed));
     }
 

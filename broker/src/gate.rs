@@ -17,6 +17,7 @@ use waybill_ops::config::sidecar::addresses;
 use waybill_ops::config::{Invalid, Live};
 use waybill_ops::logs::LogLimiter;
 use waybill_ops::unread::UnreadRejections;
+use waybill_protocol::internal::logs::LogMemory;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, UNLESS_TAG};
 
@@ -38,6 +39,8 @@ pub(crate) struct Gate {
     /// One permit per decision on its way to another broker. A burst waits for them, and the bound
     /// on a connection's requests then slows its sender down.
     pub(crate) decision_calls: Arc<Semaphore>,
+    /// The logs that the operator remembered when the process started.
+    pub(crate) known_logs: Arc<LogMemory>,
     credentials: Option<Arc<Live<Credentials>>>,
     refusals: Arc<Mutex<LogLimiter>>,
     /// Cancelled once the other brokers have been asked for their users.
@@ -60,6 +63,7 @@ impl Gate {
             decision_retries: Arc::new(DecisionRetries::new(REQUESTS_PER_CONNECTION_MAX)),
             decision_calls: Arc::new(Semaphore::new(FORWARDED_DECISIONS_MAX)),
             refusals: Arc::default(),
+            known_logs: Arc::default(),
             first_fetch: CancellationToken::new(),
             config,
         })

@@ -3,7 +3,7 @@
 #![forbid(unsafe_code)]
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use waybill_ops::config::broker::usual_ports_requested;
 use waybill_ops::config::{self, ConfigError, Invalid, Live, Validate};
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
+use waybill_protocol::internal::logs::{KNOWN_LOGS_FILE, LogMemory};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -82,6 +83,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     logs::init(args.log_format, "info");
     let moves_out = args.move_out;
+    let known_logs = args.config.as_deref().map(read_known_logs).unwrap_or_default();
     let file = match read_config(args) {
         Ok(file) => Arc::new(file),
         Err(reason) => {
@@ -106,7 +108,7 @@ fn main() -> ExitCode {
     };
     let ended = match moves_out {
         true => runtime.block_on(move_out(&file.get())).map(|()| ExitCode::SUCCESS),
-        false => runtime.block_on(run(file)),
+        false => runtime.block_on(run(file, known_logs)),
     };
     // Do not wait for a store that is still opening.
     runtime.shutdown_background();
@@ -198,13 +200,24 @@ async fn move_out(config: &BrokerConfig) -> Result<(), HostError> {
     Ok(())
 }
 
-async fn run(file: Arc<Live<BrokerConfig>>) -> Result<ExitCode, HostError> {
+/// Reads the file that the operator puts beside the configuration. Elsewhere there is none.
+fn read_known_logs(config: &Path) -> LogMemory {
+    let path = config.with_file_name(KNOWN_LOGS_FILE);
+    let Ok(text) = std::fs::read(&path) else { return LogMemory::default() };
+    serde_json::from_slice(&text).unwrap_or_else(|error| {
+        error!(%error, path = %path.display(), "cannot read the ids of the brokers' logs");
+        LogMemory::default()
+    })
+}
+
+async fn run(file: Arc<Live<BrokerConfig>>, known_logs: LogMemory) -> Result<ExitCode, HostError> {
     let config = (*file.get()).clone();
     let (ports, admin) = bind(&config).map_err(HostError::Failed)?;
     // Install the handler first: PID 1 of a container ignores signals that it does not handle.
     let mut asked_to_stop = Box::pin(signal::shutdown_requested());
+    let open = move || Node::open_with_known_logs(config, known_logs);
     let opened = tokio::select! {
-        opened = tokio::task::spawn_blocking(move || Node::open(config)) => opened,
+        opened = tokio::task::spawn_blocking(open) => opened,
         // Replaying the log can take long, and is safe to abandon as no request has been served
         // yet.
         () = &mut asked_to_stop => return Ok(ExitCode::SUCCESS),

@@ -89,6 +89,7 @@ impl Broker {
     ) -> Result<Arc<Self>, BrokerError> {
         let gate = Gate::load(config).map_err(unusable)?;
         let mut broker = Self::new(gate.clone(), gate.config, clock, adjust)?;
+        broker.greetings = Arc::clone(&network);
         broker.cluster = network;
         let broker = Arc::new(broker);
         scrape::register(&broker);
@@ -128,6 +129,7 @@ impl Broker {
                 self.run_schedules(),
                 self.watch_joins(),
                 self.run_homes(),
+                self.share_logs(),
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),

@@ -88,7 +88,7 @@ enum Command {
     /// Check stored data for damage, repair it, or test a bucket or a database
     #[command(subcommand, arg_required_else_help = true)]
     Store(commands::store::Command),
-    /// List and move logs in an object store, and set a broker's announced address
+    /// List and move logs in an object store, accept a lost log, or set an announced address
     #[command(subcommand, arg_required_else_help = true)]
     Broker(commands::broker::Command),
     /// Check configuration files without starting a server

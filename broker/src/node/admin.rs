@@ -51,6 +51,7 @@ impl Node {
             "diskFull": own.is_some_and(|own| {
                 own.core().state.store().health() == Health::DiskFull
             }),
+            "log": own.map(|own| own.identity.own()),
             "overrides": own.map(Broker::overrides).unwrap_or_default(),
         });
         if let Some(hosting) = self.hosting() {

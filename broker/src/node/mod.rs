@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use waybill_ops::clock::{Clock, SystemClock};
 use waybill_ops::config::Invalid;
+use waybill_protocol::internal::logs::LogMemory;
 use waybill_protocol::remoting::{Command, HostStatus};
 
 use crate::config::BrokerConfig;
@@ -54,7 +55,16 @@ impl Node {
     /// # Errors
     /// The configuration or a file that it names is unusable, or the volume cannot be opened.
     pub fn open(config: BrokerConfig) -> Result<Self, OpenError> {
-        let gate = Gate::load(config).map_err(OpenError::File)?;
+        Self::open_with_known_logs(config, LogMemory::default())
+    }
+
+    /// Like [`Node::open`], and compares the own log with the one that the operator remembers.
+    ///
+    /// # Errors
+    /// See [`Node::open`].
+    pub fn open_with_known_logs(config: BrokerConfig, known: LogMemory) -> Result<Self, OpenError> {
+        let mut gate = Gate::load(config).map_err(OpenError::File)?;
+        gate.known_logs = Arc::new(known);
         let (config, clock) = (gate.config.load_full(), Arc::new(SystemClock::new()));
         if !config.has_object_store() {
             let broker = Broker::open_in(gate.clone(), gate.config, clock, |_| {})?;

@@ -19,6 +19,7 @@ pub mod lease;
 pub mod lease_state;
 pub(crate) mod limits;
 pub(crate) mod lite;
+pub(crate) mod logs;
 pub(crate) mod mark;
 pub(crate) mod meta;
 pub(crate) mod note;

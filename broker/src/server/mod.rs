@@ -16,6 +16,7 @@ mod joins;
 mod leases;
 mod listener;
 mod lite;
+mod logs;
 mod offsets;
 mod ownership;
 mod peer_decisions;
@@ -107,6 +108,10 @@ impl Broker {
 /// Routes a request to its handler and returns the response.
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
     let code = canonical(command.code);
+    if let Some(answer) = logs::refusal(broker, code) {
+        broker.metrics.request(code, answer.code);
+        return answer.reply_to(command);
+    }
     // Every request moves this future several times, so the large ones within it are boxed.
     let answer = match code {
         request::SEND_MESSAGE => {
@@ -185,6 +190,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         READ_SCHEDULES | CHANGE_SCHEDULES => schedules::serve(broker, command).await,
         SHARE_SCHEDULES => schedules::answer_peer(broker, command).await,
         SHARE_HOMES => homes::answer_peer(broker, command).await,
+        SHARE_LOGS => logs::share(broker, command).await,
+        ACCEPT_LOG_LOSS => logs::accept(broker, command).await,
         FIND_FIRST_SENDS => send_once::first_sends(broker, command).await,
         CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         POLLING_INFO => pop::polling_info(broker, command),

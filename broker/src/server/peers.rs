@@ -65,7 +65,7 @@ pub(super) async fn address(broker: &Broker, name: &str) -> Option<String> {
 }
 
 /// Returns the configured addresses, which may include the broker's own.
-fn sources(config: &BrokerConfig) -> BTreeSet<String> {
+pub(super) fn sources(config: &BrokerConfig) -> BTreeSet<String> {
     if !config.cluster_brokers.is_empty() {
         return addresses(&config.cluster_brokers).into_iter().collect();
     }

@@ -18,6 +18,12 @@ pub fn take(log: &str) -> Request<HostedLog> {
     Request::json(with_fields(own::TAKE_LOG, &[(LOG_NAME, field(log))]))
 }
 
+/// Gives up the lost log with this id; `None` at a broker that has lost no such log.
+pub fn accept_loss(id: &str) -> Request<Option<()>> {
+    Request::done(with_fields(own::ACCEPT_LOG_LOSS, &[(LOG_NAME, field(id))]))
+        .unless(&[response::QUERY_NOT_FOUND, response::REQUEST_CODE_NOT_SUPPORTED])
+}
+
 /// Lists the segments of a broker's log. `T` comes from the store, which defines their outline.
 pub fn describe<T: DeserializeOwned + 'static>() -> Request<T> {
     description(&[])

@@ -74,7 +74,10 @@ fn kind_of(command: &Command) -> CommandKind {
             Lease::List(_) => Other,
         },
         Command::Broker(command) => match command {
-            Broker::Take { .. } | Broker::MoveOut { .. } | Broker::Announce { .. } => Action,
+            Broker::Take { .. }
+            | Broker::MoveOut { .. }
+            | Broker::AcceptLoss { .. }
+            | Broker::Announce { .. } => Action,
             Broker::List(_) => Other,
         },
         Command::Backup(command) => match command {

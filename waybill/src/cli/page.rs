@@ -28,7 +28,7 @@ number of a message queue, a job queue whose name is a number needs `--topic` an
 /// The options that [`INTRO`] covers.
 const EVERYWHERE: [&str; 5] = ["output", "tls", "tls-ca", "cluster", "context"];
 /// Commands whose guide says all that their notes in `--help` say. The page links to it instead.
-const GUIDES: [(&str, &str); 19] = [
+const GUIDES: [(&str, &str); 20] = [
     ("topic update", "topics.md"),
     ("topic purge", "topics.md#look-fill-and-empty"),
     ("group reset", "consumer-groups.md#replay-or-skip-messages"),
@@ -43,6 +43,7 @@ const GUIDES: [(&str, &str); 19] = [
     ("job checkpoint", "jobs.md#checkpoints-and-progress"),
     ("broker take", "takeover.md"),
     ("broker move-out", "object-store.md#move-back-to-a-volume"),
+    ("broker accept-loss", "storage.md#a-lost-log"),
     ("broker announce", "containers.md"),
     ("backup create", "backup.md"),
     ("backup restore", "backup.md#restore"),

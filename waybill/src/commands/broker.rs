@@ -1,4 +1,4 @@
-//! `waybill broker`: logs in an object store, their hosts, and announced addresses.
+//! `waybill broker`: logs in an object store, their hosts, lost logs, and announced addresses.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -59,6 +59,19 @@ objectStoreEndpoint and takeoverPeers. An interrupted move can be repeated.")]
         #[arg(long)]
         name: Option<String>,
     },
+    /// Give up a log that a broker has lost, with all jobs that were in it
+    #[command(after_help = "\
+Example:
+  waybill broker accept-loss 3f9a61c07be2d845 --cluster broker-0.brokers:10911
+
+The broker's log and `waybill top` name the id. The broker then stops reporting the loss, and
+serves again if refuseAfterLogLoss had stopped it.")]
+    AcceptLoss {
+        /// The id of the lost log
+        id: String,
+        #[command(flatten)]
+        address: Address,
+    },
     /// Set the address that the broker gives to clients, such as a container's mapped port
     #[command(after_help = "\
 Example:
@@ -98,6 +111,12 @@ impl Command {
                     format!("{host} hosts {} at {}, epoch {}", log.name, log.address, log.epoch)
                 })
             }
+            Self::AcceptLoss { id, address } => {
+                let name = accept_loss(&address, &id).await?;
+                output::print(format, &json!({ "broker": name, "log": id }), |_| {
+                    format!("{name} has given up the log {id}")
+                })
+            }
             Self::Announce { announced: Announced { host, port }, address } => {
                 address.needs_one("broker announce")?;
                 address.broker().ask(waybill_admin::config::announce(&host, port)).await?;
@@ -127,6 +146,17 @@ impl Command {
             }
         }
     }
+}
+
+/// Returns the broker that had lost the log.
+async fn accept_loss(address: &Address, id: &str) -> Result<String, Failure> {
+    let results = address.each(async |broker| broker.ask(logs::accept_loss(id)).await).await?;
+    if let Some((name, _)) = results.found.into_iter().find(|(_, answer)| answer.is_some()) {
+        return Ok(name);
+    }
+    results.outcome?;
+    Err(Failure::failed(format!("no broker that was asked has lost a log with the id {id}"))
+        .hint("`waybill top` names the broker and the id"))
 }
 
 async fn take(address: &Address, log: &str) -> Result<Row, Failure> {

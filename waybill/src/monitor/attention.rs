@@ -74,6 +74,10 @@ fn check_hosting(sample: &Sample, notices: &mut Vec<Notice>) {
                       broker list.";
         notices.push(Notice::new(Severity::Warning, format!("{name} is hosted by {host}"), reason));
     }
+    if let Some(loss) = &sample.loss {
+        let title = format!("{name} has lost its log");
+        notices.push(Notice::new(Severity::Critical, title, format!("Cause: {loss}.")));
+    }
     if sample.is_stalled {
         let title = format!("{name} cannot write to its object store");
         let reason = "Sends, receives and acks fail until it can. The broker's log has the cause.";

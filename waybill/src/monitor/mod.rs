@@ -20,6 +20,7 @@ use waybill_broker::takeover::{HOSTED_BY, STALLED};
 use waybill_ops::clock;
 use waybill_protocol::blocked::Explanation;
 use waybill_protocol::internal::job_queue::JOB_QUEUES;
+use waybill_protocol::internal::logs::LOG_LOSS;
 use waybill_protocol::remoting::inspect::SummaryQuery;
 
 pub(crate) use attention::{Notice, Remedy, Severity};
@@ -81,8 +82,9 @@ impl Monitor {
         let explanation = answer.as_ref().and_then(Explanation::of).unwrap_or_default();
         let job_queues =
             field(JOB_QUEUES).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let loss = field(LOG_LOSS);
         let at = self.started.elapsed();
-        Ok(Sample { at, cost, summary, explanation, job_queues, hosted_by, is_stalled })
+        Ok(Sample { at, cost, summary, explanation, job_queues, hosted_by, is_stalled, loss })
     }
 
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.

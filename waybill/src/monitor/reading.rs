@@ -18,6 +18,8 @@ pub(super) struct Sample {
     pub(super) hosted_by: Option<String>,
     /// The object store accepts no writes.
     pub(super) is_stalled: bool,
+    /// The broker's description of the loss of its log.
+    pub(super) loss: Option<String>,
 }
 
 /// The result of sampling one broker.

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use rustix::time::{ClockId, clock_gettime};
 use waybill_ops::access::Operation;
 use waybill_protocol::internal::job_queue::{JOB_QUEUES, is_queue_group};
+use waybill_protocol::internal::logs::LOG_LOSS;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::inspect::{
     COST_MICROS, CheckAnswer, CheckQuery, GroupDetail, GroupQuery, GroupsQuery, IdQuery, LeaseRow,
@@ -71,6 +72,9 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
         SummaryQuery::NAME => {
             let mut answer = explain::summary(broker, command, &summary(broker)?);
             answer.ext.set(JOB_QUEUES, job_queues(broker));
+            if let Some(loss) = broker.loss() {
+                answer.ext.set(LOG_LOSS, &loss);
+            }
             answer
         }
         TopicsQuery::NAME => ok_json(&core.inspect.topic_page(&command.json()?)),

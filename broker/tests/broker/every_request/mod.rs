@@ -202,6 +202,7 @@ async fn row(code: i32) -> bool {
             assert!(parts["topic"].is_object() && parts["group"].is_null(), "{parts}");
         }
         own::SHARE_HOMES => peers::homes(&rig).await,
+        own::SHARE_LOGS | own::ACCEPT_LOG_LOSS => peers::logs(&rig).await,
         own::FIND_FIRST_SENDS => peers::first_sends(&rig).await,
         own::DESCRIBE_MESSAGE => {
             let described = &body(

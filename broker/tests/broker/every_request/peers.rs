@@ -20,3 +20,16 @@ pub(super) async fn homes(rig: &Rig) {
     let known = rig.ok(ask.with_body(r#"{"compare":{"digest":0}}"#)).await;
     assert_eq!(super::body(&known)["placements"], placements);
 }
+
+pub(super) async fn logs(rig: &Rig) {
+    let lost = "00000000000000a1";
+    let greeting = json!({"broker": "b", "log": {"id": "00000000000000b1"}, "yours": {"id": lost}});
+    let share = Command::request(own::SHARE_LOGS).with_body(greeting.to_string());
+    let answer = super::body(&rig.ok(share.clone()).await);
+    assert_eq!(answer["yours"], greeting["log"]);
+    assert_eq!(answer["log"]["lost"], json!([{"id": lost}]));
+    let mut accept = Command::request(own::ACCEPT_LOG_LOSS);
+    accept.ext.set("log", lost);
+    rig.ok(accept).await;
+    assert_eq!(super::body(&rig.ok(share).await)["log"]["lost"], json!([]));
+}

@@ -11,6 +11,14 @@ groups:
           summary: Broker {{ $labels.pod }} does not answer
           description: The broker's messages wait until it is back. Sends go to the topic's other brokers, if any.
           runbook_url: docs/alerts.md#waybillbrokerdown
+      - alert: WaybillLogLost
+        expr: waybill_broker_log_lost == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Broker {{ $labels.pod }} has lost its log
+          description: It started without the jobs that it had confirmed. Restore them, or accept the loss.
+          runbook_url: docs/alerts.md#waybillloglost
       - alert: WaybillDiskFull
         expr: waybill_store_disk_full == 1
         for: 1m

@@ -6,6 +6,7 @@ pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
 pub mod joins;
+pub mod logs;
 pub mod loopback;
 pub mod members;
 pub mod pools;

@@ -163,7 +163,7 @@ pub fn canonical(code: i32) -> i32 {
     const BEYOND_16_BITS: i32 = 200_000;
     const FIRST: i32 = BEYOND_16_BITS as i16 as i32;
     let whole = code.wrapping_sub(FIRST).wrapping_add(BEYOND_16_BITS);
-    let known = (FIRST..FIRST + 1000).contains(&code)
+    let known = (FIRST..FIRST + 2000).contains(&code)
         && (request::name(whole).is_some() || own::name(whole).is_some());
     if known { whole } else { code }
 }
@@ -329,8 +329,12 @@ requests! {
     SHARE_SCHEDULES = 200937:         SuperUser,    Never,       Read,    [];
     /// Votes on the home of a job queue, or tells a broker of agreed homes. JSON bodies.
     SHARE_HOMES = 200942:             SuperUser,    Never,       Read,    [];
+    /// Tells a broker of the sender's log, and asks which log it remembers. JSON bodies.
+    SHARE_LOGS = 201020:              SuperUser,    Never,       Read,    [];
 
     // Administration: changes
+    /// Gives up a log that the broker has lost. Header: log, its id.
+    ACCEPT_LOG_LOSS = 201021:         SuperUser,    Never,       Put,     [];
     UPDATE_AND_CREATE_TOPIC:          SuperUser,    Never,       Put,     [];
     UPDATE_AND_CREATE_TOPIC_LIST:     SuperUser,    Never,       Put,     [throttled];
     DELETE_TOPIC_IN_BROKER:           SuperUser,    Never,       Put,     [];

@@ -45,6 +45,13 @@ impl RecallKey {
         Self { key: SipHasher24::new_with_key(secret), since }
     }
 
+    /// Returns the id of the log, which reveals nothing about the secret.
+    ///
+    /// Older releases stored the secret too, so their backups have the id that the log has today.
+    pub(crate) fn log_id(&self) -> String {
+        format!("{:016x}", self.key.hash(b"the id of the log"))
+    }
+
     /// Signs and encodes a handle.
     pub(crate) fn text(
         &self,

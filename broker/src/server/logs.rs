@@ -1,0 +1,217 @@
+//! SHARE_LOGS and ACCEPT_LOG_LOSS: brokers remember each other's logs, so that none is lost unseen.
+//!
+//! A broker tells each peer of its log when it starts, and again when that log or the list of peers
+//! changes. The answer does the same in return. Brokers at rest send each other nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tracing::warn;
+use waybill_protocol::internal::logs::{LogRecord, OwnLog};
+use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::{Command, JsonBody, LOG_NAME};
+
+use super::{HandlerResult, bounded_body, ok, ok_json, peers, required_field};
+use crate::Broker;
+use crate::error::BrokerError;
+use crate::rows::logs::LogsRow;
+
+/// The wait for a peer. A new log with `refuseAfterLogLoss` may start this much later.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a silent peer is asked again. It doubles up to [`REMINDER_INTERVAL`], since a
+/// peer that was down calls by itself.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two log lines about the same loss.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
+const NAME_BYTES_MAX: usize = 127;
+
+/// What a broker that refuses to serve still answers, so that it can be examined and released.
+const ALWAYS_SERVED: [i32; 10] = [
+    own::SHARE_LOGS,
+    own::ACCEPT_LOG_LOSS,
+    own::DESCRIBE_CLUSTER,
+    own::GET_MANAGED_USERS,
+    own::INSPECT,
+    own::LIST_LOGS,
+    request::GET_BROKER_CLUSTER_INFO,
+    request::GET_BROKER_RUNTIME_INFO,
+    request::GET_BROKER_CONFIG,
+    request::UPDATE_BROKER_CONFIG,
+];
+
+/// The body of the request and of its response.
+#[derive(Serialize, Deserialize)]
+struct Greeting {
+    broker: String,
+    log: OwnLog,
+    /// The log that the sender remembers for the receiver, if it knows who that is.
+    #[serde(default)]
+    yours: Option<LogRecord>,
+}
+
+impl JsonBody for Greeting {}
+
+impl Greeting {
+    fn apply(&self, own_name: &str, row: &mut LogsRow) {
+        // `clusterBrokers` may list the broker itself.
+        if self.broker == own_name || self.broker.len() > NAME_BYTES_MAX {
+            return;
+        }
+        row.peers.learn(&self.broker, &self.log);
+        if let Some(remembered) = &self.yours {
+            row.own.compare(remembered);
+        }
+    }
+}
+
+/// Returns the response of a broker that must not serve this request.
+pub(super) fn refusal(broker: &Broker, code: i32) -> Option<Command> {
+    let reason = broker.reason_to_refuse()?;
+    if ALWAYS_SERVED.contains(&code) {
+        return None;
+    }
+    Some(Command::response(response::SERVICE_NOT_AVAILABLE, reason))
+}
+
+/// Takes in a peer's greeting, and returns the one for that peer.
+async fn hear(broker: &Broker, greeting: &Greeting) -> Greeting {
+    let mut yours = None;
+    let saved = broker.edit_logs(|row| {
+        greeting.apply(broker.name(), row);
+        yours = row.peers.get(&greeting.broker).cloned();
+    });
+    // A full disk must not keep a peer from learning of its loss.
+    if let Ok(Some(commit)) = saved
+        && let Err(error) = commit.await
+    {
+        warn!(%error, peer = greeting.broker, "cannot store the id of a peer's log");
+    }
+    Greeting { broker: broker.name().to_owned(), log: broker.identity.own(), yours }
+}
+
+/// SHARE_LOGS.
+pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
+    bounded_body(command)?;
+    let greeting: Greeting = command.json()?;
+    Ok(ok_json(&hear(broker, &greeting).await))
+}
+
+/// ACCEPT_LOG_LOSS.
+pub(super) async fn accept(broker: &Broker, command: &Command) -> HandlerResult {
+    let id = required_field(command, LOG_NAME)?;
+    let mut is_accepted = false;
+    let commit = broker.edit_logs(|row| is_accepted = row.own.accept(id))?;
+    if let Some(commit) = commit {
+        commit.await?;
+    }
+    if !is_accepted {
+        return Err(BrokerError::NotFound(format!("{} has lost no such log", broker.name())));
+    }
+    Ok(ok())
+}
+
+/// What became of a greeting.
+enum Contact {
+    Broker(String),
+    /// A release that knows no identities. It calls by itself after its upgrade.
+    Older,
+    Silent,
+}
+
+async fn call(broker: &Broker, address: &str, greeting: &Greeting) -> Option<Command> {
+    let request = Command::request(own::SHARE_LOGS).with_json(greeting);
+    broker.greetings.call(address, request, TIMEOUT).await.ok()
+}
+
+async fn greet(broker: &Broker, address: &str) -> Contact {
+    let first =
+        Greeting { broker: broker.name().to_owned(), log: broker.identity.own(), yours: None };
+    let Some(answer) = call(broker, address, &first).await else { return Contact::Silent };
+    if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
+        return Contact::Older;
+    }
+    let Ok(theirs) = answer.json::<Greeting>() else { return Contact::Silent };
+    let second = hear(broker, &theirs).await;
+    // The peer may have started empty while every broker that knew its log was down.
+    let has_news = second.yours.as_ref().is_some_and(|known| *known != theirs.log.record);
+    if has_news && call(broker, address, &second).await.is_none() {
+        return Contact::Silent;
+    }
+    Contact::Broker(theirs.broker)
+}
+
+/// The peers that know the present state of the own log.
+#[derive(Default)]
+struct Round {
+    addresses: BTreeSet<String>,
+    own: OwnLog,
+    /// By address, with the broker's name if it has given one.
+    told: BTreeMap<String, Option<String>>,
+}
+
+impl Round {
+    /// Greets the peers that have news to hear. Returns whether none is left.
+    async fn advance(&mut self, broker: &Broker) -> bool {
+        let addresses = peers::sources(&broker.effective_config());
+        let own = broker.identity.own();
+        if addresses != self.addresses || own != self.own {
+            *self = Self { addresses, own, told: BTreeMap::new() };
+        }
+        let mut open = self.addresses.clone();
+        open.retain(|address| !self.told.contains_key(address));
+        // A crash must not take back an id that a peer has heard.
+        if !open.is_empty() && broker.core().state.store().barrier().await.is_err() {
+            return false;
+        }
+        let contacts = join_all(open.iter().map(|address| greet(broker, address))).await;
+        for (address, contact) in open.into_iter().zip(contacts) {
+            match contact {
+                Contact::Broker(name) => self.told.insert(address, Some(name)),
+                Contact::Older => self.told.insert(address, None),
+                Contact::Silent => None,
+            };
+        }
+        let is_whole = self.told.len() == self.addresses.len();
+        let names: Option<BTreeSet<&str>> = self.told.values().map(Option::as_deref).collect();
+        let saved = broker.edit_logs(|row| {
+            // With every address accounted for, any other broker was taken out of the cluster.
+            if is_whole && let Some(names) = &names {
+                row.peers.retire(|name| !names.contains(name));
+            }
+        });
+        is_whole && saved.is_ok()
+    }
+}
+
+async fn tell_peers(broker: &Broker) {
+    let mut round = Round::default();
+    let mut pause = RETRY_INTERVAL;
+    loop {
+        let is_done = round.advance(broker).await;
+        broker.identity.note_asked();
+        tokio::select! {
+            () = broker.identity.changed.notified() => pause = RETRY_INTERVAL,
+            () = sleep(pause), if !is_done => pause = (pause * 2).min(REMINDER_INTERVAL),
+        }
+    }
+}
+
+async fn remind(broker: &Broker) {
+    loop {
+        sleep(REMINDER_INTERVAL).await;
+        broker.log_loss();
+    }
+}
+
+impl Broker {
+    /// Tells the peers of this log and reports a loss, until the broker stops.
+    pub(crate) fn share_logs(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let both = async { tokio::join!(tell_peers(self), remind(self)) };
+            self.stopping().run_until_cancelled(both).await;
+        })
+    }
+}
