@@ -35,6 +35,8 @@ spec:
     postgresBytesMax: 30064771072
     # Each job queue lives in one log (docs/homes.md).
     jobQueueHome: auto
+    # A broker that has lost its log waits for a restore, instead of serving empty (docs/storage.md).
+    refuseAfterLogLoss: true
   storage:
     objects:
       url: postgres://log-rw/app?sslmode=verify-full

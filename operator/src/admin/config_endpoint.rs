@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::timeout;
 use waybill_net::admin_port;
+use waybill_protocol::internal::logs::OwnLog;
 
 /// Maximum response size in bytes.
 const RESPONSE_MAX: usize = 1 << 20;
@@ -29,6 +30,8 @@ pub struct EffectiveConfig {
     pub disk_full: bool,
     /// The logs in an object store that a broker hosts.
     pub logs: Vec<LogReport>,
+    /// The identity of a broker's own log. Brokers up to 0.4.0 report none.
+    pub log: Option<OwnLog>,
 }
 
 /// A broker's report of one hosted log. Unknown states of newer brokers are passed on.
@@ -59,6 +62,7 @@ struct ConfigResponse {
     #[serde(default)]
     disk_full: bool,
     hosting: Option<Hosting>,
+    log: Option<OwnLog>,
 }
 
 #[derive(Deserialize)]
@@ -94,6 +98,7 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
         lacks_cluster_brokers: answer.config.cluster_brokers.is_none(),
         lacks_client_endpoint: answer.config.client_endpoint.is_none(),
         disk_full: answer.disk_full,
+        log: answer.log,
         logs: answer.hosting.map(|hosting| hosting.logs).unwrap_or_default(),
     })
 }

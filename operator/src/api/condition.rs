@@ -78,6 +78,8 @@ pub enum Reason {
     InjectionMissed,
     /// A broker rejects sends because its disk is full.
     DiskFull,
+    /// A broker has lost its log, and nobody has restored it or accepted the loss.
+    LogLost,
     /// The logs are moving between volumes and an object store.
     MovingStorage,
     /// A peer serves the log of a broker that is not ready.
@@ -111,7 +113,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons that the operator reports.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::Applied,
         Self::BrokerNotFound,
         Self::BrokerUnreachable,
@@ -131,6 +133,7 @@ impl Reason {
         Self::ProxyNotFound,
         Self::InjectionMissed,
         Self::DiskFull,
+        Self::LogLost,
         Self::MovingStorage,
         Self::LogTakenOver,
         Self::ObjectStoreUnavailable,
@@ -174,6 +177,7 @@ impl Reason {
             | Self::ProxyNotFound
             | Self::InjectionMissed
             | Self::DiskFull
+            | Self::LogLost
             | Self::BackupFailed
             | Self::UndrainedVolumes
             | Self::NotAdmitted

@@ -10,6 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use waybill_ops::config::broker::USUAL_PORTS_VARIABLE;
+use waybill_protocol::internal::logs::{KNOWN_LOGS_FILE, LogMemory};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::users::{CREDENTIALS_FILE, USERS_FILE, access_secret};
@@ -76,6 +77,8 @@ pub struct ObservedBroker {
     pub authorities: Option<Authorities>,
     /// Where the logs are.
     pub storage: StorageState,
+    /// The log that each broker should have.
+    pub known_logs: LogMemory,
 }
 
 /// The keys of the configuration that an older broker would reject.
@@ -151,6 +154,9 @@ pub fn broker(
     }
     if let Some(Authorities::Pem(authorities)) = &observed.authorities {
         files[BROKER_AUTHORITIES] = json!(authorities);
+    }
+    if !observed.known_logs.is_empty() {
+        files[KNOWN_LOGS_FILE] = json!(json!(observed.known_logs).to_string());
     }
     Ok(BrokerObjects {
         configuration: hash::of(&text_of(&configuration)),

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use waybill_operator::admin::{EffectiveConfig, LogReport};
 use waybill_operator::hash;
 use waybill_operator::reconcile::ConfigQuery;
+use waybill_protocol::internal::logs::OwnLog;
 
 use crate::fake_api::FakeApi;
 
@@ -26,6 +27,8 @@ pub(crate) struct PodFaults {
     pub(crate) ignores_lower_pods: bool,
     /// The hosted logs, by pod. By default, a pod with an object store serves its own.
     pub(crate) logs: BTreeMap<String, Vec<LogReport>>,
+    /// The identity of each pod's own log. By default, a pod reports none.
+    pub(crate) own_logs: BTreeMap<String, OwnLog>,
     /// The container status of failing pods, by image.
     pub(crate) images: BTreeMap<String, Value>,
     /// The configuration that outdated pods report, by admin address.
@@ -52,7 +55,9 @@ impl Cluster {
             let text = api.get("configmaps", SET).expect("the object exists")["data"][file].clone();
             let own = has_objects.then(|| serving(&name, "host:10911", 1));
             let logs = pod_faults.lock().logs.get(&name).cloned();
+            let log = pod_faults.lock().own_logs.get(&name).cloned();
             let newest = EffectiveConfig {
+                log,
                 logs: logs.unwrap_or_else(|| own.into_iter().collect()),
                 hash: hash::of(text.as_str().unwrap_or_default()),
                 ..EffectiveConfig::default()

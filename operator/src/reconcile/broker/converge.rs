@@ -11,7 +11,7 @@ use super::scaling::{Record, Scaling};
 use super::stateful_set::{StatefulSetState, delete_stuck_pod};
 use super::volume_claims::Volumes;
 use super::{
-    admission, backups, certificate, console, drain, hosted_logs, newer_keys, rollouts,
+    admission, backups, certificate, console, drain, hosted_logs, known_logs, newer_keys, rollouts,
     storage_moves, volume_claims,
 };
 use crate::api::{Broker, Reason, StorageMode};
@@ -65,6 +65,13 @@ pub(super) async fn converge(
     let (plan, pods) = apply_configuration(plan, context, set).await?;
 
     let drained = drain::step(&scaling, context, before.desired, plan.outdated_peer(&pods)).await?;
+    if drained.replicas < before.desired {
+        // Before the pod goes, because a scale-up may follow before the next round.
+        let next = plan.with_logs_of(drained.replicas)?;
+        if next.objects != plan.objects {
+            objects::apply_all(broker, context, &next.objects.supporting).await?;
+        }
+    }
     let mut set = plan.set(drained.replicas)?;
     scaling.record(&mut set, drained.replicas);
     let live = objects::live(&context.client, &set).await?;
@@ -121,7 +128,16 @@ async fn observe(
     let endpoint = admission::client_endpoint(broker, context).await?;
     let storage =
         storage_moves::read_state(broker, context, config, set).await?.follow_spec(broker)?;
-    Ok(ObservedBroker { quotas, authorities, known_keys, endpoint, storage, ..before.observed() })
+    let known_logs = known_logs::read(config);
+    Ok(ObservedBroker {
+        quotas,
+        authorities,
+        known_keys,
+        endpoint,
+        storage,
+        known_logs,
+        ..before.observed()
+    })
 }
 
 /// Applies what the pods need. Returns the pods, and the plan as revised by what they report.
@@ -186,7 +202,8 @@ async fn apply_rest(
     let volumes = if before.ready > 0 && mode == StorageMode::Volumes { before.desired } else { 0 };
     let backup = backups::reconcile(broker, volumes, context).await?;
     let console = console::reconcile(broker, context).await?;
-    Ok((grown, full_disks(pods, mode).or(backup).or(problem).or(console)))
+    let losses = known_logs::losses(&plan.observed.known_logs, pods);
+    Ok((grown, losses.or(full_disks(pods, mode)).or(backup).or(problem).or(console)))
 }
 
 /// Helps the `live` StatefulSet along. Returns its state, and why a missing pod cannot be created.

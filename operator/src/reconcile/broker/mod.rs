@@ -10,6 +10,7 @@ mod converge;
 pub(crate) mod default_tls;
 pub(crate) mod drain;
 pub(crate) mod hosted_logs;
+mod known_logs;
 mod newer_keys;
 mod outcome;
 mod plan;

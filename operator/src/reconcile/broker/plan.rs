@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use super::{newer_keys, storage_moves};
+use super::{known_logs, newer_keys, storage_moves};
 use crate::api::{Broker, StorageMode};
 use crate::manifests::{self, BrokerObjects, Images, InvalidSpec, Object, ObservedBroker};
 use crate::reconcile::pods::ObservedPod;
@@ -40,9 +40,17 @@ impl<'a> Plan<'a> {
         let observed = ObservedBroker {
             known_keys: newer_keys::supported(broker, pods, before.known_keys),
             storage: storage_moves::advance(broker, &before.storage, set, pods),
+            known_logs: known_logs::revise(broker, &before.known_logs, pods, self.replicas),
             ..before.clone()
         };
         Self::new(broker, self.images, observed, self.replicas)
+    }
+
+    /// Returns the plan in which only the first `replicas` brokers must keep their logs.
+    pub(super) fn with_logs_of(&self, replicas: i32) -> Result<Self, InvalidSpec> {
+        let known_logs = known_logs::revise(self.broker, &self.observed.known_logs, &[], replicas);
+        let observed = ObservedBroker { known_logs, ..self.observed.clone() };
+        Self::new(self.broker, self.images, observed, self.replicas)
     }
 
     pub(super) fn mode(&self) -> StorageMode {

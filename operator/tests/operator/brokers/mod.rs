@@ -4,6 +4,7 @@ mod backup_jobs;
 mod backups;
 mod console;
 pub(crate) mod drain;
+mod lost_logs;
 mod object_store;
 pub(crate) mod objects;
 pub(crate) mod port;
