@@ -135,6 +135,7 @@ STAGES: dict[str, Measure] = {
     "leases": lambda site: leases.leases(site.effort, site.is_alone),
     "sessions": lambda site: programs.sessions(site.effort),
     "schedules": lambda site: programs.schedules(site.effort),
+    "ids": lambda site: programs.ids(site.effort),
     "postgresql": lambda site: programs.postgresql(site.effort),
     "objects": lambda site: programs.objects(site.effort),
     "long-log": lambda site: programs.long_log(site.effort),

@@ -47,6 +47,12 @@ def schedules(effort: Effort) -> Stage:
     return rows_of("schedules", "schedules", *counts, f"--seconds={effort.idle_s}")
 
 
+def ids(effort: Effort) -> Stage:
+    counts = round(10_000_000 * effort.queued), round(100_000 * effort.queued)
+    options = f"--ids={counts[0]}", f"--sends={counts[1]}", f"--rounds={effort.rounds}"
+    return rows_of("ids", "ids", *options)
+
+
 def river(effort: Effort) -> Stage:
     options = f"--rounds={effort.rounds}", f"--jobs={round(50_000 * effort.queued)}"
     return rows_of("river", "postgresql", "jobs", *options)

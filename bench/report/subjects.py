@@ -98,6 +98,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
             10 s and a long poll of 20 s. The figures are the sidecar's.""",
         "sessions": "An idle session has an open stream and a waiting receive.",
         "schedules": "The rows of `schedules` name the number of brokers, which sync each write.",
+        "ids": "In `ids`, a flood has displaced the results, so the broker keeps only the ids.",
     },
     "Memory and start": {
         "churn": """A round of `churn` creates a topic and a group in `standalone`, sends and
