@@ -173,6 +173,13 @@ spec:
                   minimum: 1000.0
                   nullable: true
                   type: integer
+                keepResultsMs:
+                  description: "How long a result stays at least, in milliseconds, however short space is."
+                  format: int64
+                  maximum: 315360000000.0
+                  minimum: 1000.0
+                  nullable: true
+                  type: integer
                 leases:
                   default: {}
                   description: Lease settings that override the sidecar configuration for this group.
