@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::warn;
-use waybill_protocol::internal::logs::{LogRecord, OwnLog};
+use waybill_protocol::internal::logs::{LogRecord, NOT_SERVING, OwnLog};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, JsonBody, LOG_NAME};
 
@@ -73,7 +73,9 @@ pub(super) fn refusal(broker: &Broker, code: i32) -> Option<Command> {
     if ALWAYS_SERVED.contains(&code) {
         return None;
     }
-    Some(Command::response(response::SERVICE_NOT_AVAILABLE, reason))
+    let mut answer = Command::response(response::SERVICE_NOT_AVAILABLE, reason);
+    answer.ext.set(NOT_SERVING, "true");
+    Some(answer)
 }
 
 /// Takes in a peer's greeting, and returns the one for that peer.

@@ -12,6 +12,7 @@ use waybill_ops::budget::SMALL_BYTES;
 use waybill_protocol::deduplication::UNCHECKED;
 use waybill_protocol::internal::consistent_hash::bucket_of;
 use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
+use waybill_protocol::internal::logs::NOT_SERVING;
 use waybill_protocol::{
     deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
@@ -151,7 +152,13 @@ impl MessageService {
         } else {
             self.call(broker, topic, command, timeout).await?
         };
-        Ok(read_answer(&answer, queue, request))
+        match read_answer(&answer, queue, request) {
+            // A broker that has lost its log is passed over like one that is down.
+            Err(error) if answer.ext.get(NOT_SERVING).is_some() => {
+                Err(NoResponse { error, not_sent: true })
+            }
+            result => Ok(result),
+        }
     }
 }
 
