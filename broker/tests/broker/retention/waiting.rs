@@ -44,7 +44,10 @@ impl Wait {
         let count = if matches!(self, Self::BusyKey | Self::TenantRate) { 3 } else { 1 };
         let mut ids = Vec::from_iter((0..count).map(|number| format!("{self:?}-{number}")));
         for id in &ids {
-            rig.ok(send(id, &own)).await;
+            // As a sidecar does, this puts the jobs of a key into one message queue.
+            let mut request = send(id, &own);
+            request.ext.set("e", "0");
+            rig.ok(request).await;
         }
         let delay_ms = Some(DAY);
         match self {

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const KNOWN_LOGS_FILE: &str = "known-logs.json";
 /// Ext field of a broker's summary: a description of the loss of its log.
 pub const LOG_LOSS: &str = "logLoss";
+/// Ext field of a refusal for `refuseAfterLogLoss`. The request has had no effect.
+pub const NOT_SERVING: &str = "notServing";
 /// The predecessors that a record names, and the lost logs that a broker reports.
 const HISTORY_MAX: usize = 16;
 /// The brokers whose logs are remembered.
@@ -147,7 +149,12 @@ impl LogMemory {
         let known = self.0.get(broker);
         if !own.lost.is_empty() {
             // The empty log is a stopgap. A restore that replaces it must not count as a loss.
-            if known.is_some_and(|known| known.id == own.record.id) {
+            // But a record that has seen those logs end stays, since it clears the alarm.
+            let is_stopgap = |known: &LogRecord| {
+                known.id == own.record.id
+                    && own.lost.iter().any(|lost| !known.ended.contains(&lost.id))
+            };
+            if known.is_some_and(is_stopgap) {
                 self.0.remove(broker);
             }
             return;
