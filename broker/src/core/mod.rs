@@ -87,7 +87,7 @@ pub use workers::ExpiredWorker;
 /// 6. queue counters, by topic id and then queue
 /// 7. the lite topics of a parent, then the state of one lite group
 ///
-/// The lock of the stall watches comes before all of them.
+/// The lock of the stall watches, or that of the account of output, comes before all of them.
 ///
 /// The timer's lock is never combined with any of these. The lookup maps are locked only briefly;
 /// among them, `ledgers` comes before `subscribed` and `topics`. The table of workers may be locked

@@ -24,6 +24,7 @@ pub(crate) mod mark;
 pub(crate) mod meta;
 pub(crate) mod note;
 pub(crate) mod offset;
+pub(crate) mod output;
 pub(crate) mod redriven;
 pub(crate) mod schedule;
 mod settings;

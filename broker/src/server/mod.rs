@@ -18,6 +18,7 @@ mod listener;
 mod lite;
 mod logs;
 mod offsets;
+mod output;
 mod ownership;
 mod peer_decisions;
 mod peers;
@@ -206,6 +207,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
         NOTE_ERROR => job_life::note_error(broker, command).await,
         REPORT_JOBS => job_life::report(broker, command).await,
+        WRITE_OUTPUT => Box::pin(output::write(broker, command)).await,
+        READ_OUTPUT => Box::pin(output::read(broker, peer, command)).await,
         JOIN_CHILDREN => joins::join(broker, command).await,
         SHARE_JOINS => joins::share(broker, command).await,
         JOB_STATUS => inspect::with_cost(job_life::status(broker, peer, command)).await,

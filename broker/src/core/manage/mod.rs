@@ -6,6 +6,7 @@
 //! - `reset`, `lite_reset`, `cancel`: a group's position, and single jobs
 //! - `redrive`, `dismiss`, `stranded`: dead letters, and retries that nobody reads
 //! - `joins`: jobs that wait for their children
+//! - `output`: the text that jobs write
 //! - `transfer`, `homes`: the messages of a draining broker, or of a queue that has another home
 //! - `check`: judges a change without making it
 
@@ -18,6 +19,7 @@ mod homes;
 mod job_queues;
 pub(crate) mod joins;
 pub(crate) mod lite_reset;
+mod output;
 pub(crate) mod redrive;
 pub(crate) mod reset;
 mod retry;
@@ -46,6 +48,7 @@ pub struct Manager {
     retention: Arc<Retainer>,
     /// Locked for the whole of a transfer, before any other lock.
     transferring: tokio::sync::Mutex<()>,
+    output: output::Output,
 }
 
 impl Manager {
@@ -65,6 +68,7 @@ impl Manager {
             inspect: Arc::clone(inspect),
             retention: Arc::clone(retention),
             transferring: tokio::sync::Mutex::default(),
+            output: output::Output::default(),
         }
     }
 }

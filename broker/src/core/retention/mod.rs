@@ -8,6 +8,7 @@
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `pins`, `failed`, `awaited`: the queued messages, dead letters and results to keep
 //! - `ids`: the chosen ids of jobs whose results are dropped early
+//! - `output`: the space for the text that jobs write
 //! - `lanes`: waiting jobs that would pin the finished ones after them
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
@@ -45,6 +46,7 @@ mod leases;
 mod lite_expiry;
 mod lite_unread;
 mod measure;
+mod output;
 mod pass;
 mod pins;
 mod purge;

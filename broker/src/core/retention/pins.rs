@@ -14,6 +14,7 @@ use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
+use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Pins, QueueKey, StoreError};
 
@@ -86,7 +87,7 @@ impl Retainer {
     /// Before that, a truncation may drop only the ended jobs of job queues, their older results,
     /// and the older messages of transient topics.
     pub(super) fn first_to_keep(&self) -> Result<u64, StoreError> {
-        let mut of_queues = HashSet::from([JOIN_TOPIC.to_owned(), IDS_TOPIC.to_owned()]);
+        let mut of_queues = HashSet::from([JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].map(str::to_owned));
         for topic in self.state.catalog.topics() {
             if is_queue_topic(&topic.config.attributes) {
                 let name = &topic.config.topic_name;

@@ -19,6 +19,7 @@ use crate::error::BrokerError;
 use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
 use crate::rows::meta::Uptime;
+use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::QueueKey;
 
@@ -75,7 +76,9 @@ impl Retainer {
         let group_topics = self.state.topic_queues(topic.id).group_topics();
         if group_topics.is_empty() {
             // Callers read results by their job, which needs no group.
-            if name.contains(results::PREFIX) || name == JOIN_TOPIC || name == IDS_TOPIC {
+            if name.contains(results::PREFIX)
+                || [JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].contains(&name.as_str())
+            {
                 return Ok(Vec::new());
             }
             // Redriven and dismissed dead letters are no loss.

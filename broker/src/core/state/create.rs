@@ -17,6 +17,7 @@ use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
+use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Commit};
 
@@ -119,7 +120,7 @@ impl State {
         &self,
         fresh: TopicConfig,
     ) -> Result<Arc<TopicInfo>, BrokerError> {
-        if ![JOIN_TOPIC, IDS_TOPIC].contains(&fresh.topic_name.as_str()) {
+        if ![JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].contains(&fresh.topic_name.as_str()) {
             check_topic_name(&fresh.topic_name)?;
         }
         self.store.admit(Admit::State)?;

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod joins;
+mod output;
 mod peers;
 
 use crate::support::{Got, Rig};
@@ -258,6 +259,7 @@ async fn row(code: i32) -> bool {
         own::READ_SCHEDULES..=own::SHARE_SCHEDULES => crate::schedules::cluster::answer().await,
         own::JOIN_CHILDREN => Box::pin(crate::jobs::model::joins::live(0)).await,
         own::SHARE_JOINS => joins::case(&rig).await,
+        own::WRITE_OUTPUT | own::READ_OUTPUT => output::case(&rig, &got[0]).await,
         own::SHARE_READERS => {
             rig.group("far").await;
             rig.topic("never-read", 1).await;

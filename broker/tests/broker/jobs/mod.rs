@@ -6,6 +6,7 @@ mod ends;
 mod marks;
 pub(crate) mod model;
 mod notes;
+pub(crate) mod output;
 mod reports;
 pub(crate) mod stalls;
 mod status;

@@ -66,7 +66,7 @@ pub(super) fn charge_connection(
 /// Charges a large response until it is written. One that can be asked for again may be rejected.
 pub(super) fn charge_response(account: &str, code: i32, mut reply: Command) -> Command {
     let is_repeatable = Treatment::of(code).read_only
-        || matches!(canonical(code), own::JOB_STATUS | own::JOB_STATUSES);
+        || matches!(canonical(code), own::JOB_STATUS | own::JOB_STATUSES | own::READ_OUTPUT);
     let charge = match is_repeatable && !MEMORY.admits_payload(account) {
         true => MEMORY.charge(account, Purpose::Payload, reply.body.len()),
         false => Ok(MEMORY.record_payload(account, reply.body.len())),

@@ -9,6 +9,7 @@ pub mod joins;
 pub mod logs;
 pub mod loopback;
 pub mod members;
+pub mod output;
 pub mod pools;
 pub mod repeats;
 pub mod schedules;

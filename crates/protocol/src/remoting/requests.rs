@@ -278,6 +278,12 @@ requests! {
     /// Returns a `JobStatus`, or QUERY_NOT_FOUND. Header: consumerGroup, topic, and messageId or
     /// key; optionally waitMs.
     JOB_STATUS = 200972:              Consume,      Never,       Read,    [polls];
+    /// Appends to the output of a job. Header: consumerGroup, topic. Bodies: `OutputWrite`,
+    /// `OutputReceipt`.
+    WRITE_OUTPUT = 201040:            Consume,      Never,       Read,    [];
+    /// Reads the output of a job, or waits for it. Header: consumerGroup, topic. Bodies:
+    /// `OutputQuery`, `OutputPage`.
+    READ_OUTPUT = 201041:             Consume,      Never,       Read,    [polls];
     /// Returns a `JobList`. Header: consumerGroup, state, max; optionally topic.
     LIST_JOBS = 200973:               SuperUser,    Never,       Read,    [];
     /// Stores why a delivery failed. Header: consumerGroup, topic, queueId, offset, popTime.

@@ -88,6 +88,7 @@ const WORK: &[i32] = &[
     // Sidecars
     SEND_ONCE,
     REPORT_JOBS,
+    WRITE_OUTPUT,
     JOIN_CHILDREN,
     CONFIRM_DELIVERIES,
     NOTIFICATION,
@@ -124,6 +125,7 @@ const READS: &[i32] = &[
     // Jobs and messages
     JOB_STATUS,
     JOB_STATUSES,
+    READ_OUTPUT,
     BROWSE_JOBS,
     LIST_JOBS,
     LIST_LEASES,

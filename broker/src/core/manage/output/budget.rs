@@ -1,0 +1,84 @@
+//! Decides how much of a write is kept. Pure.
+
+use waybill_protocol::internal::output::DELIVERY_BYTES_MAX;
+
+/// What a delivery keeps once half of the share is taken. Jobs that write without end then leave
+/// the other half to those that write a few lines.
+const SCARCE_DELIVERY_BYTES: u64 = 64 * 1024;
+/// The records of gaps may exceed the share by this part of it.
+const GAPS_DIVISOR: u64 = 8;
+
+/// The state of a broker's space for output, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Budget {
+    pub(super) share: u64,
+    pub(super) room: u64,
+    pub(super) stored: u64,
+}
+
+impl Budget {
+    /// Returns the start of `text` that is kept, and the reason if that is not all of it.
+    pub(super) fn admit(self, from: u64, text: &str) -> (&str, Option<String>) {
+        let is_scarce = self.stored > self.share / 2;
+        let limit = if is_scarce { SCARCE_DELIVERY_BYTES } else { DELIVERY_BYTES_MAX };
+        let of_delivery = limit.saturating_sub(from);
+        let of_broker = self.room.min(self.share.saturating_sub(self.stored));
+        let kept = start_of(text, of_delivery.min(of_broker));
+        if kept.len() == text.len() {
+            return (kept, None);
+        }
+        let reason = if is_scarce || of_broker < of_delivery {
+            "the broker has no more space for output; write less, or grow its volume or logBytesMax"
+                .to_owned()
+        } else {
+            format!("an attempt keeps {limit} bytes of output; write less, or store it elsewhere")
+        };
+        (kept, Some(reason))
+    }
+
+    pub(super) fn admits_gap(self) -> bool {
+        self.stored < self.share.saturating_add(self.share / GAPS_DIVISOR)
+    }
+
+    pub(super) fn spend(&mut self, bytes: u64) {
+        self.stored += bytes;
+        self.room = self.room.saturating_sub(bytes);
+    }
+}
+
+/// Returns the whole characters among the first `bytes` of a text.
+pub(super) fn start_of(text: &str, bytes: u64) -> &str {
+    let most = usize::try_from(bytes).unwrap_or(usize::MAX).min(text.len());
+    (0..=most).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AMPLE: Budget = Budget { share: 1 << 30, room: 1 << 30, stored: 0 };
+
+    #[test]
+    fn the_limit_of_a_delivery_cuts_no_character() {
+        assert_eq!(AMPLE.admit(DELIVERY_BYTES_MAX - 3, "aé"), ("aé", None));
+        let (kept, refusal) = AMPLE.admit(DELIVERY_BYTES_MAX - 2, "aé");
+        assert_eq!(kept, "a");
+        assert!(refusal.is_some());
+        assert_eq!(AMPLE.admit(u64::MAX, "a").0, "");
+    }
+
+    #[test]
+    fn a_flood_leaves_space_for_short_output() {
+        let half_full = Budget { stored: AMPLE.share / 2 + 1, ..AMPLE };
+        assert_eq!(half_full.admit(SCARCE_DELIVERY_BYTES, "more").0, "");
+        assert_eq!(half_full.admit(0, "a line"), ("a line", None));
+    }
+
+    #[test]
+    fn without_room_only_the_gap_is_recorded() {
+        let full = Budget { room: 0, ..AMPLE };
+        assert_eq!(full.admit(0, "a line").0, "");
+        assert!(full.admits_gap());
+        assert!(!Budget { stored: 2 * AMPLE.share, ..AMPLE }.admits_gap());
+    }
+}

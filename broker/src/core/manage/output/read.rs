@@ -1,0 +1,125 @@
+//! Reads the output of one job from a position, and waits for more.
+
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use waybill_protocol::internal::output::{OutputPage, OutputQuery};
+use waybill_protocol::job::JobName;
+use waybill_store::KeyHash;
+
+use super::{parts, queue_of};
+use crate::core::inspect::job_status::StatusQuery;
+use crate::core::inspect::members::ClientDirectory;
+use crate::core::manage::Manager;
+use crate::error::BrokerError;
+use crate::rows::output::{self, JOB, OUTPUT_TOPIC};
+
+/// The most chunks of a page.
+const PAGE_CHUNKS: usize = 512;
+/// The stored bytes at which a page takes no further chunk.
+const PAGE_BYTES: u64 = 128 * 1024;
+/// The most chunks of a job that are passed on the way to its tail.
+const TAIL_SEARCH_CHUNKS: usize = 256 * 1024;
+
+impl Manager {
+    /// Returns the next page of a job's output. Without any, it waits for text or the job's end.
+    ///
+    /// # Errors
+    /// The topic or the group does not exist, or the store cannot be read.
+    pub(crate) async fn read_output(
+        &self,
+        (group, topic): (&str, &str),
+        query: &OutputQuery,
+        clients: &(dyn ClientDirectory + Sync),
+        gone: &CancellationToken,
+    ) -> Result<OutputPage, BrokerError> {
+        let topic_id = self.state.topic(topic)?.id;
+        let group_id = self.state.group(group)?.id;
+        let job = output::key(group_id, topic_id, &query.message_id);
+        let mut status = StatusQuery {
+            group,
+            topic,
+            name: JobName::Id(&query.message_id),
+            wait: Duration::ZERO,
+            waits_at: None,
+            with_message: false,
+            seen: None,
+        };
+        let watch = self.output.readers.watch(&job);
+        // The wait begins before the look, so that no write falls between them. And the state is
+        // read before the text, so that an end never overtakes the last words.
+        let written = watch.written();
+        let mut is_open = self.may_write_more(&status, clients, gone).await?;
+        let mut page = self.output_page(&job, query).await?;
+        if is_open && page.parts.is_empty() && !page.has_more && query.wait_ms > 0 {
+            status.wait = Duration::from_millis(query.wait_ms);
+            tokio::select! {
+                () = written => {}
+                later = self.may_write_more(&status, clients, gone) => is_open = later?,
+            }
+            page = self.output_page(&job, query).await?;
+        }
+        Ok(OutputPage { is_open, ..page })
+    }
+
+    /// Returns whether the job is unfinished here, at the end of the query's wait.
+    async fn may_write_more(
+        &self,
+        status: &StatusQuery<'_>,
+        clients: &(dyn ClientDirectory + Sync),
+        gone: &CancellationToken,
+    ) -> Result<bool, BrokerError> {
+        match self.inspect.job_status(status, clients, gone).await {
+            Ok(found) => Ok(!found.status.state.has_ended()),
+            Err(BrokerError::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn output_page(&self, job: &str, query: &OutputQuery) -> Result<OutputPage, BrokerError> {
+        let mut page = OutputPage { next: query.after, ..OutputPage::default() };
+        let Some(topic) = self.state.catalog.topic(OUTPUT_TOPIC) else { return Ok(page) };
+        let store = &self.state.store;
+        let queue = queue_of(topic.id);
+        let (_, stored_end) = store.bounds(queue);
+        // A position from before a restore may lie beyond the end.
+        let unread = query.after.offset.min(stored_end)..stored_end;
+        let max = if query.is_tail { TAIL_SEARCH_CHUNKS } else { PAGE_CHUNKS };
+        let (mut offsets, end) = store.key_offsets(queue, JOB, KeyHash::of(job), unread, max)?;
+        if query.is_tail {
+            let earlier = offsets.len() - self.tail_length(topic.id, &offsets)?;
+            page.has_earlier = earlier > 0;
+            offsets.drain(..earlier);
+        }
+        let mut bytes = 0;
+        for offset in offsets {
+            if bytes >= PAGE_BYTES {
+                page.next.offset = offset;
+                return Ok(OutputPage { has_more: true, ..page });
+            }
+            let Some((entry, chunk)) = self.chunk_at(topic.id, offset).await? else { continue };
+            bytes += u64::from(entry.len);
+            // The index has only hashes.
+            if chunk.job == job {
+                parts::add(&mut page, offset, &chunk);
+            }
+        }
+        page.next.offset = end;
+        Ok(OutputPage { has_more: end < stored_end, ..page })
+    }
+
+    /// Counts the last of these chunks that make one page.
+    fn tail_length(&self, topic: u32, offsets: &[u64]) -> Result<usize, BrokerError> {
+        let mut bytes = 0;
+        let mut length = 0;
+        for offset in offsets.iter().rev().take(PAGE_CHUNKS) {
+            let entry = self.state.entry_at(queue_of(topic), *offset)?;
+            bytes += entry.map_or(0, |entry| u64::from(entry.len));
+            if bytes > PAGE_BYTES {
+                break;
+            }
+            length += 1;
+        }
+        Ok(length)
+    }
+}

@@ -1,0 +1,62 @@
+//! The text that jobs write, as messages of [`OUTPUT_TOPIC`].
+//!
+//! | Part of a message | Content |
+//! |---|---|
+//! | property [`JOB`] | the [`key`] of the job, by which the store indexes the topic |
+//! | property `WAYBILL_AT` | pop time, attempt, `from` and `total` of a [`Chunk`], between spaces |
+//! | body | the text in UTF-8 |
+//!
+//! Nothing pins them, and a transfer leaves them behind. Versions that do not know the topic let
+//! them age.
+
+use bytes::Bytes;
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_store::KeyHash;
+
+/// No client can read or write it.
+pub(crate) const OUTPUT_TOPIC: &str = "rmq_sys_WAYBILL_OUTPUT";
+/// The property with the key of the job.
+pub(crate) const JOB: &str = "WAYBILL_OF";
+const AT: &str = "WAYBILL_AT";
+
+/// Names a job by the ids of group and topic, so that a new queue with an old name inherits nothing.
+pub(crate) fn key(group: u32, topic: u32, id: &str) -> String {
+    format!("{group}.{topic}.{:x}", KeyHash::of(id).0)
+}
+
+/// The content of one message.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Chunk {
+    pub(crate) job: String,
+    pub(crate) pop_time_ms: i64,
+    pub(crate) attempt: u32,
+    /// The bytes that the delivery has written before, whether they are stored or not.
+    pub(crate) from: u64,
+    /// The bytes of all earlier messages of the topic. Two of them give the size of what is between.
+    pub(crate) total: u64,
+    /// Without text, the chunk records that the bytes before `from` were written and not kept.
+    pub(crate) text: String,
+}
+
+impl Chunk {
+    pub(crate) fn properties(&self) -> String {
+        let Self { pop_time_ms, attempt, from, total, .. } = self;
+        let mut raw = String::new();
+        properties::add(&mut raw, JOB, &self.job);
+        properties::add(&mut raw, AT, &format!("{pop_time_ms} {attempt} {from} {total}"));
+        raw
+    }
+
+    pub(crate) fn decode(mut payload: Bytes) -> Option<Self> {
+        let message = StoredMessage::decode(&mut payload).ok()?;
+        let mut numbers = properties::get(&message.properties, AT)?.split(' ');
+        Some(Self {
+            job: properties::get(&message.properties, JOB)?.to_owned(),
+            pop_time_ms: numbers.next()?.parse().ok()?,
+            attempt: numbers.next()?.parse().ok()?,
+            from: numbers.next()?.parse().ok()?,
+            total: numbers.next()?.parse().ok()?,
+            text: str::from_utf8(&message.body).ok()?.to_owned(),
+        })
+    }
+}

@@ -1,0 +1,109 @@
+//! The text that jobs write.
+
+use futures::FutureExt as _;
+use waybill_protocol::internal::output::{
+    DELIVERY_BYTES_MAX, OutputPage, OutputPosition, OutputQuery, OutputReceipt, OutputWrite,
+};
+
+use super::*;
+
+fn write_request(got: &Got, from: u64, text: &str) -> Command {
+    command(own::WRITE_OUTPUT, &[]).with_json(&OutputWrite {
+        queue_id: got.handle.queue_id.cast_unsigned(),
+        offset: got.handle.offset.cast_unsigned(),
+        pop_time: got.handle.pop_time,
+        from,
+        text: text.to_owned(),
+    })
+}
+
+/// Returns the reason why some of the text is not kept.
+pub(crate) async fn write(rig: &Rig, got: &Got, from: u64, text: &str) -> Option<String> {
+    rig.ok(write_request(got, from, text)).await.json::<OutputReceipt>().unwrap().refusal
+}
+
+async fn page(rig: &Rig, id: &str, after: OutputPosition, wait_ms: u64) -> OutputPage {
+    let query = OutputQuery { message_id: id.to_owned(), after, is_tail: false, wait_ms };
+    rig.ok(query.request("g", "t")).await.json().unwrap()
+}
+
+/// Returns all output, with the attempt before each delivery and `…` for each gap.
+pub(crate) async fn read(rig: &Rig, id: &str) -> String {
+    let mut shown = String::new();
+    let mut after = OutputPosition::default();
+    loop {
+        let found = page(rig, id, after, 0).await;
+        for part in found.parts {
+            if part.is_first {
+                shown += &format!("[{}]", part.attempt);
+            }
+            shown += if part.follows_gap { "…" } else { "" };
+            shown += &part.text;
+        }
+        if !found.has_more {
+            return shown;
+        }
+        after = found.next;
+    }
+}
+
+#[tokio::test]
+async fn only_the_latest_delivery_writes_and_its_text_outlasts_a_restart() {
+    let rig = rig(&[], &["a", "b"]).await;
+    let first = next(&rig).await;
+    let other = next(&rig).await;
+    write(&rig, &first, 0, "one ").await;
+    write(&rig, &other, 0, "other").await;
+    let rig = rig.reopen();
+    write(&rig, &first, 0, "one ").await;
+    report(&rig, &first, RETRY_NOW.into()).await;
+    write(&rig, &first, 4, "last words").await;
+    rig.clock.advance(1_000);
+    let second = next(&rig).await;
+    assert_ne!(rig.call(write_request(&first, 14, "stale")).await.code, response::SUCCESS);
+    write(&rig, &second, 0, "two").await;
+    report(&rig, &second, JobOutcome::Succeed.into()).await;
+    assert_ne!(rig.call(write_request(&second, 3, "late")).await.code, response::SUCCESS);
+    let rig = rig.reopen();
+    assert_eq!(read(&rig, "a").await, "[1]one last words[2]two");
+    assert_eq!(read(&rig, "b").await, "[1]other");
+}
+
+#[tokio::test]
+async fn a_write_and_the_end_each_wake_a_reader() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    let mut waiting = Box::pin(page(&rig, "a", OutputPosition::default(), 20_000));
+    assert!((&mut waiting).now_or_never().is_none());
+    write(&rig, &got, 0, "text").await;
+    let found = tokio::time::timeout(std::time::Duration::from_secs(10), waiting).await.unwrap();
+    assert_eq!(found.parts[0].text, "text");
+    assert!(found.is_open);
+    let mut waiting = Box::pin(page(&rig, "a", found.next, 20_000));
+    assert!((&mut waiting).now_or_never().is_none());
+    report(&rig, &got, JobOutcome::Succeed.into()).await;
+    assert!(!waiting.await.is_open);
+}
+
+#[tokio::test]
+async fn text_beyond_the_limit_leaves_a_gap_and_the_job_succeeds() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    assert_eq!(write(&rig, &got, 0, "start").await, None);
+    assert!(write(&rig, &got, DELIVERY_BYTES_MAX - 2, "abcd").await.is_some());
+    report(&rig, &got, JobOutcome::Succeed.into()).await;
+    assert_eq!(read(&rig, "a").await, "[1]start…ab…");
+}
+
+#[tokio::test]
+async fn long_output_comes_in_pages_and_has_a_tail() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    let text = "aé€".repeat(60_000) + "the end";
+    assert_eq!(write(&rig, &got, 0, &text).await, None);
+    assert!(read(&rig, "a").await == format!("[1]{text}"));
+    let query = OutputQuery { message_id: "a".into(), is_tail: true, ..OutputQuery::default() };
+    let tail: OutputPage = rig.ok(query.request("g", "t")).await.json().unwrap();
+    assert!(tail.has_earlier && !tail.has_more);
+    assert!(tail.parts[0].text.ends_with("the end"));
+}
