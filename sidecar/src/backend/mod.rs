@@ -21,6 +21,7 @@ mod lite;
 mod local;
 mod metadata;
 mod metrics;
+mod output;
 pub(crate) mod receive;
 mod remote;
 pub mod routes;

@@ -13,12 +13,13 @@ use super::call::Call;
 use super::errors::{Failure, Reply};
 use super::jobs::to_wire;
 use super::memory::Payer;
+use super::output_events;
 use super::routes::decode;
 use super::sse::{self, encode};
 use crate::messaging::{JobFollower, Problem, Subscription};
 
 /// The name and the id of the last event.
-const END: &str = "end";
+pub(super) const END: &str = "end";
 
 /// The follower and the caller's name for the topic, until the last event.
 type Rest = Option<(JobFollower, String)>;
@@ -29,6 +30,11 @@ pub(super) async fn follow(call: &Call<'_>) -> Reply {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         return Ok(response);
+    }
+    match call.query()?.get("include") {
+        Some(part) if part == "output" => return Box::pin(output_events::follow(call)).await,
+        Some(_) => return Err(Failure::invalid("include can only be output")),
+        None => {}
     }
     let (group, topic, id) = (call.group()?, call.topic()?, decode(call.target.id)?);
     let of = Subscription { group: &group, topic: &topic };
@@ -50,7 +56,7 @@ fn charge_end(account: &str, text: String) -> Bytes {
     }
 }
 
-fn failure(problem: Problem) -> String {
+pub(super) fn failure(problem: Problem) -> String {
     encode("failure", &json!({ "error": Failure::from(problem).into_detail() }))
 }
 

@@ -20,6 +20,8 @@ mod memory;
 mod message_ids;
 mod new_job;
 mod openapi;
+mod output;
+mod output_events;
 mod queues;
 mod read;
 mod receive;
@@ -132,6 +134,8 @@ impl Adapter {
             Operation::Status => Box::pin(memory::read(call, || jobs::status(call))).await,
             Operation::Statuses => Box::pin(memory::read(call, || job_sets::statuses(call))).await,
             Operation::Events => Box::pin(job_events::follow(call)).await,
+            Operation::WriteOutput => Box::pin(output::write(call)).await,
+            Operation::ReadOutput => Box::pin(memory::read(call, || output::read(call))).await,
             Operation::List => Box::pin(memory::read(call, || job_sets::list(call))).await,
             Operation::Counts => Box::pin(job_sets::counts(call)).await,
             Operation::Change(action) => Box::pin(job_sets::change(call, action)).await,

@@ -100,6 +100,8 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
         Operation::Statuses => pair::<JobIds, JobStatuses>(schemas),
         Operation::Events => (None, events()),
+        Operation::WriteOutput => lease_bodies::<wire::WriteOutput>(route, schemas),
+        Operation::ReadOutput => (None, content::<wire::OutputAnswer>(schemas)),
         Operation::List => (None, content::<JobList>(schemas)),
         Operation::Counts => (None, content::<CountsAnswer>(schemas)),
         Operation::Change(_) => pair::<JobChange, ChangeAnswer>(schemas),
@@ -160,7 +162,7 @@ fn parameters(route: &Route) -> Vec<Value> {
             ValueType::Texts => json!({ "type": "array", "items": text }),
             ValueType::Number => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
         };
-        let required = matches!(*name, "state" | "after");
+        let required = *name == "state" || (*name == "after" && route.operation == Operation::Read);
         all.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
     }
     if ["{topic}", "{group}", "{queue}", "/sessions"].iter().any(|name| route.path.contains(name)) {

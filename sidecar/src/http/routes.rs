@@ -21,6 +21,8 @@ pub(super) enum Operation {
     Status,
     Statuses,
     Events,
+    WriteOutput,
+    ReadOutput,
     List,
     Counts,
     Change(JobAction),
@@ -66,7 +68,7 @@ impl Operation {
             Self::OpenQueue => "PUT",
             Self::UpdateQueue => "PATCH",
             Self::DescribeQueue => "GET",
-            Self::Events | Self::List | Self::Counts => "GET",
+            Self::Events | Self::ReadOutput | Self::List | Self::Counts => "GET",
             Self::Schedule(ScheduleCall::List | ScheduleCall::Get) => "GET",
             Self::Schedule(ScheduleCall::Declare | ScheduleCall::Put) => "PUT",
             Self::Schedule(ScheduleCall::Delete) => "DELETE",
@@ -78,6 +80,8 @@ impl Operation {
         use ValueType::{Number, Text, Texts};
         match self {
             Self::Status => &[("waitMs", Number), ("include", Text)],
+            Self::Events => &[("include", Text)],
+            Self::ReadOutput => &[("after", Text), ("waitMs", Number)],
             Self::Read => &[("after", Text), ("filter", Text), ("waitMs", Number)],
             Self::List => &[
                 ("state", Text),
@@ -228,7 +232,25 @@ pub(super) const ROUTES: &[Route] = &[
         name: "followJob",
         operation: Operation::Events,
         path: "/v1/topics/{topic}/groups/{group}/jobs/{id}/events",
-        summary: "Follow the state and the progress of a job as a stream of events",
+        summary: "Follow the state, the progress and optionally the output of a job as events",
+    },
+    Route {
+        name: "writeOutput",
+        operation: Operation::WriteOutput,
+        path: "/v1/leases/{handle}/output",
+        summary: "Append text to the output of a running job",
+    },
+    Route {
+        name: "writeOutputBatch",
+        operation: Operation::WriteOutput,
+        path: "/v1/leases/output",
+        summary: "Append text to the output of several jobs",
+    },
+    Route {
+        name: "readOutput",
+        operation: Operation::ReadOutput,
+        path: "/v1/topics/{topic}/groups/{group}/jobs/{id}/output",
+        summary: "Read the output of a job, or wait for more",
     },
     Route {
         name: "listJobs",

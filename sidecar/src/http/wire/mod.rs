@@ -8,6 +8,7 @@ mod joins;
 mod leases;
 mod lenient;
 mod messages;
+mod output;
 mod progress;
 mod queues;
 mod read;
@@ -29,6 +30,7 @@ pub use self::lenient::{Lenient, Malformed};
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
+pub use self::output::{OutputAnswer, OutputPart, WriteOutput};
 pub use self::queues::{
     API_LEVEL, OpenedQueue, Queue, QueueChanges, QueueSettings, SettingDifference, UpdatedQueue,
 };

@@ -60,6 +60,11 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
         "getStatuses" => (json!({ "ids": ["none"] }), "no-topic"),
         "read" => (json!({}), "no-topic no-sub"),
         "followJob" => (json!({}), "no-topic"),
+        "readOutput" => (json!({}), "no-topic no-group"),
+        "writeOutput" => (json!({ "from": 0, "text": "x" }), consumers),
+        "writeOutputBatch" => {
+            (json!({ "entries": [{ "receiptHandle": handle, "from": 0, "text": "x" }] }), consumers)
+        }
         "listJobs" | "countJobs" => (json!({}), consumers),
         "redriveJobs" => (json!({ "id": "none" }), "no-topic no-sub no-group no-letters"),
         "retryJobs" | "cancelJobs" => (json!({ "id": "none" }), consumers),

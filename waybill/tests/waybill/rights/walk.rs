@@ -66,6 +66,7 @@ const CLIENT_REQUESTS: &[(&[i32], &str)] = &[
     (&[QUERY_MESSAGE, VIEW_MESSAGE_BY_ID], NEEDS_SUB),
     (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::REPORT_JOBS, own::JOB_STATUS], NEEDS_BOTH),
     (&[own::CANCEL_JOBS, own::RETRY_JOBS, own::BROWSE_JOBS, own::JOB_STATUSES], NEEDS_BOTH),
+    (&[own::WRITE_OUTPUT, own::READ_OUTPUT], NEEDS_BOTH),
     (&[own::CHANGE_JOBS], "no-topic no-sub no-group no-pub"),
 ];
 const BROKER_ONLY: &[i32] = &[
@@ -78,6 +79,8 @@ const BROKER_ONLY: &[i32] = &[
     own::BROWSE_JOBS,
     own::JOB_STATUSES,
     own::CHANGE_JOBS,
+    own::WRITE_OUTPUT,
+    own::READ_OUTPUT,
     own::DESCRIBE_CLUSTER,
 ];
 

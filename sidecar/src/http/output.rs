@@ -1,0 +1,95 @@
+//! Writes and reads the output of jobs.
+
+use futures::{StreamExt as _, stream};
+use hyper::StatusCode;
+use serde_json::Value;
+
+use super::body::{explain, parse_leniently};
+use super::call::Call;
+use super::errors::{Failure, Reply, json};
+use super::jobs::wait;
+use super::leases::read_handle;
+use super::routes::decode;
+use super::waits::displaceable;
+use super::wire::{Entries, LeaseAnswer, LeaseAnswers, OutputAnswer, OutputPart, WriteOutput};
+use crate::limits;
+use crate::messaging::{FoundOutput, OutputCursor, Problem, Subscription};
+
+/// The writes that one list has in flight. Each is a request of its own.
+const WRITES_AT_ONCE: usize = 64;
+
+pub(super) async fn write(call: &Call<'_>) -> Reply {
+    let Some(handle) = call.target.handle else { return write_list(call).await };
+    let handle = decode(handle)?;
+    let mut request = parse_leniently::<WriteOutput>(&call.body)?;
+    if *request.receipt_handle.get_or_insert_with(|| handle.to_string()) != handle {
+        return Err(Failure::invalid("receiptHandle differs from the handle in the path"));
+    }
+    write_one(call, request).await?;
+    Ok(json(&LeaseAnswer::default()))
+}
+
+async fn write_list(call: &Call<'_>) -> Reply {
+    let Entries::<WriteOutput> { entries, malformed, .. } = parse_leniently(&call.body)?;
+    if entries.len() > limits::ACK_ENTRIES {
+        return Err(Problem::TooManyEntries.into());
+    }
+    let mut writes = Vec::with_capacity(entries.len());
+    for (index, entry) in entries.into_iter().enumerate() {
+        let unreadable = malformed.get(&index).map(explain);
+        writes.push(async move {
+            let failure = match unreadable {
+                Some(failure) => Some(failure),
+                None => write_one(call, entry).await.err(),
+            };
+            LeaseAnswer { error: failure.map(Failure::into_detail), ..LeaseAnswer::default() }
+        });
+    }
+    let results = stream::iter(writes).buffered(WRITES_AT_ONCE).collect().await;
+    Ok(json(&LeaseAnswers { results }))
+}
+
+async fn write_one(call: &Call<'_>, request: WriteOutput) -> Result<(), Failure> {
+    let WriteOutput { receipt_handle, from, text } = request;
+    let handle = receipt_handle.ok_or_else(|| Failure::invalid("receiptHandle is missing"))?;
+    let (token, _worker) = read_handle(&handle)?;
+    match call.core.write_output(&call.caller(), &token, from, text).await?.refusal {
+        Some(reason) => Err(Failure::new(StatusCode::CONFLICT, "OUTPUT_FULL", reason)),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn read(call: &Call<'_>) -> Reply {
+    let query = call.query()?;
+    let after = query.get("after").and_then(Value::as_str).map_or(Ok(None), cursor)?;
+    let wait = wait(query.get("waitMs").and_then(Value::as_u64))?;
+    let group = call.group()?;
+    let topic = call.topic()?;
+    let id = decode(call.target.id)?;
+    let caller = call.caller();
+    let of = Subscription { group: &group, topic: &topic };
+    let reading = Box::pin(call.core.read_output(&caller, of, &id, after, wait));
+    Ok(json(&to_wire(displaceable(call, !wait.is_zero(), reading).await?)))
+}
+
+/// Reads a cursor. An empty text stands for the start.
+pub(super) fn cursor(text: &str) -> Result<Option<OutputCursor>, Failure> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let invalid = || Failure::invalid("the cursor is not from a job's output; start without it");
+    OutputCursor::parse(text).map(Some).ok_or_else(invalid)
+}
+
+pub(super) fn to_wire(found: FoundOutput) -> OutputAnswer {
+    let FoundOutput { parts, next, has_more, has_ended } = found;
+    let parts = parts.into_iter().map(|part| OutputPart {
+        attempt: part.attempt,
+        first: part.is_first,
+        gap: part.follows_gap,
+        text: part.text,
+        cursor: OutputCursor { broker: next.broker.clone(), position: part.end }.to_string(),
+    });
+    let parts = parts.collect();
+    OutputAnswer { parts, next: next.to_string(), more: has_more, ended: has_ended }
+}
