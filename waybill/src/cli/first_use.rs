@@ -38,7 +38,7 @@ pub(crate) fn explain(arguments: &Arguments, failure: Failure) -> Failure {
         _ if failure.is(&Cause::TypeConflict) => Failure::failed(failure.message()),
         Some(("send" | "receive" | "work", _)) => failure,
         _ if failure.lacks(queue) => commands::queue::missing(queue),
-        Some(("status" | "cancel", command))
+        Some(("status" | "cancel" | "output", command))
             if failure.is_absence() && command.try_contains_id("key").unwrap_or(false) =>
         {
             failure.hint("--id instead of --key, for a job's id; or waybill queue list")

@@ -31,7 +31,12 @@ fn kind_of(command: &Command) -> CommandKind {
         },
         Command::Job(command) => match command {
             Job::Cancel(_) | Job::Retry(_) | Job::Run(_) | Job::Redrive(_) => Action,
-            Job::Send(_) | Job::Status(_) | Job::List(_) | Job::Join(_) | Job::Inside(_) => Other,
+            Job::Send(_)
+            | Job::Status(_)
+            | Job::Output(_)
+            | Job::List(_)
+            | Job::Join(_)
+            | Job::Inside(_) => Other,
         },
         Command::Schedule(command) => match command {
             Schedule::Create(_)

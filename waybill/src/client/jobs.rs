@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::{JobName, JobOutcome, JobRecord, Report};
+use waybill_sidecar::http::wire::OutputAnswer;
 
 use super::{CALL_TIMEOUT, CallError, Client};
 
@@ -83,6 +84,24 @@ impl Client {
             Err(error) if error.is(Code::NotFound) || error.is(Code::MessageNotFound) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the output of a job after a cursor, which is empty at the start.
+    pub(crate) async fn job_output(
+        &self,
+        topic: &str,
+        group: &str,
+        id: &str,
+        after: &str,
+        wait: Duration,
+    ) -> Result<OutputAnswer, CallError> {
+        let [topic, group, id, after] = [topic, group, id, after].map(segment);
+        let query = format!("after={after}&waitMs={}", wait.as_millis());
+        let path = format!("/v1/topics/{topic}/groups/{group}/jobs/{id}/output?{query}");
+        let body = self.json(Method::GET, &path, Bytes::new(), wait).await?;
+        serde_json::from_slice(&body).map_err(|error| {
+            tonic::Status::data_loss(format!("the output is unreadable: {error}")).into()
+        })
     }
 
     /// Fails if the server would refuse calls about a group's jobs, before a job depends on them.

@@ -204,6 +204,10 @@ impl PushConsumer {
         Ok(messages.into_iter().map(|message| (topic.delivery(&message), message)).collect())
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Returns the name of a delivery in the calls over HTTP; empty if its handle is unreadable.
     pub(crate) fn token(&self, delivery: &Delivery) -> String {
         let Ok(handle) = delivery.receipt_handle.parse() else { return String::new() };

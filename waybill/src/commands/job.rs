@@ -4,6 +4,7 @@ mod cluster;
 mod inside;
 mod join;
 mod list;
+mod output;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use waybill_protocol::job::JobState;
@@ -32,6 +33,15 @@ This is `waybill message status`, whose help has the details.
 Example:
   waybill job status --queue videos --key intro --follow")]
     Status(message::StatusArgs),
+    /// Print what a job has written, or follow it to the job's end
+    #[command(after_help = "\
+The text goes to standard output. The start of a further attempt, and a gap, are noted on standard
+error. With --output json, each part is one line of JSON.
+
+Examples:
+  waybill job output --queue videos --key intro
+  waybill job output --queue videos --key intro --follow")]
+    Output(output::OutputArgs),
     /// Count the jobs by state, or list those in one state
     #[command(after_help = "\
 Scheduled jobs are listed soonest first, other unfinished ones oldest first, and ended ones newest
@@ -90,6 +100,7 @@ impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let same = match self {
             Self::List(args) => return args.run(format).await,
+            Self::Output(args) => return args.run(format).await,
             Self::Join(args) => return args.run(format).await,
             Self::Inside(command) => return command.run(format).await,
             Self::Send(args) => message::Command::Client(client::Command::Send(args)),

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::ending::{self, Ending, Outcome, Trouble};
 use super::input::Input;
 use super::job::{JobContext, unusable};
+use super::kept_output::KeptOutput;
 use super::process::{Process, Program};
 use super::watch::must_stop;
 use crate::client::Delivery;
@@ -31,8 +32,16 @@ pub(super) async fn run(
     delivery: &Delivery,
     input: Input,
 ) -> Result<Ending, Failure> {
-    match program.start(input.environment(), input.body) {
-        Ok(process) => Ok(supervise(context, process, delivery).await),
+    let keep = || KeptOutput::start(context.consumer.client().clone(), input.token.clone());
+    let kept = if context.keeps_output { Some(keep()) } else { None };
+    match program.start(input.environment(), input.body, kept.as_ref()) {
+        Ok(process) => {
+            let ending = supervise(context, process, delivery).await;
+            if let Some(kept) = kept {
+                kept.finish(&delivery.message_id).await;
+            }
+            Ok(ending)
+        }
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
             Ok(unusable(delivery, "the properties do not fit into the environment"))
         }

@@ -43,6 +43,7 @@ pub(super) struct JobContext {
     /// The exit codes or statuses that fail a job for good.
     pub(super) fail_on: Vec<u16>,
     pub(super) keeps_result: bool,
+    pub(super) keeps_output: bool,
     pub(super) kill_after: Duration,
     pub(super) offline_timeout: Option<Duration>,
     pub(super) check_every: Duration,

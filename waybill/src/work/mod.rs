@@ -6,6 +6,7 @@
 //! - `job`: one delivery, from its `input` to its `ending` and the `report` of that
 //! - `watch`: the reasons to stop a running job
 //! - `command`: a job as a program, with its `process` group, its `output` and the `reaper`
+//! - `kept_output`: sends what the program prints to the server
 //! - `guard`: stops those groups if the worker is killed
 //! - `handler`: a job as a request to a web server
 //! - `gateway`: the retries that wait while that server's proxy may lack its application
@@ -20,6 +21,7 @@ mod handler;
 mod input;
 mod intake;
 mod job;
+mod kept_output;
 mod kubelet;
 mod output;
 mod pod;
@@ -45,6 +47,7 @@ use self::guard::Guard;
 use self::handler::Handler;
 use self::job::{JobContext, Runner};
 use self::kubelet::KubeletPort;
+use self::output::Destination;
 use self::pod::Pod;
 use self::process::Program;
 use self::quota::Quota;
@@ -112,6 +115,10 @@ pub(crate) struct Args {
     /// group of a plain topic needs --results on
     #[arg(long)]
     result: bool,
+    /// Also store what the program prints as the job's output, for `waybill job output` and the
+    /// console. With --result, that is only its standard error
+    #[arg(long, conflicts_with = "url")]
+    keep_output: bool,
     /// Exit with 0 after this many jobs, whether they succeed or fail
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_jobs: Option<u32>,
@@ -170,7 +177,14 @@ impl Args {
                 } else {
                     Guard::default()
                 };
-                Runner::Program(Program::find(self.command, self.result, reaper, guard)?)
+                let destination = if self.result {
+                    Destination::Result
+                } else if self.keep_output {
+                    Destination::Pipe
+                } else {
+                    Destination::find()
+                };
+                Runner::Program(Program::find(self.command, destination, reaper, guard)?)
             }
         };
         let endpoint = &self.endpoint.endpoint;
@@ -207,6 +221,7 @@ impl Args {
             runner,
             fail_on: self.fail_on,
             keeps_result: self.result,
+            keeps_output: self.keep_output,
             kill_after: self.kill_after,
             offline_timeout: self.offline_timeout,
             check_every: watch::check_interval(self.offline_timeout),

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use waybill_protocol::job::{RESULT_BYTES_MAX, shorten_error};
 
 use super::ending::ERROR_BYTES;
+use super::kept_output::Inlet;
 
 /// How much of a stream is kept. It exceeds an error, so that shortening marks the gap.
 const KEPT_BYTES: usize = 4 * ERROR_BYTES;
@@ -77,8 +78,9 @@ impl Relay {
     pub(super) fn stdout(
         from: impl Read + Send + 'static,
         closed: CancellationToken,
+        inlet: Option<Inlet>,
     ) -> io::Result<Self> {
-        Self::start(from, KEPT_BYTES, move |chunk| {
+        Self::start(from, KEPT_BYTES, inlet, move |chunk| {
             let mut out = io::stdout().lock();
             if out.write_all(chunk).and_then(|()| out.flush()).is_err() {
                 closed.cancel();
@@ -87,18 +89,22 @@ impl Relay {
     }
 
     /// Copies to standard error. A closed log stops nothing.
-    pub(super) fn stderr(from: impl Read + Send + 'static) -> io::Result<Self> {
-        Self::start(from, KEPT_BYTES, |chunk| drop(io::stderr().write_all(chunk)))
+    pub(super) fn stderr(
+        from: impl Read + Send + 'static,
+        inlet: Option<Inlet>,
+    ) -> io::Result<Self> {
+        Self::start(from, KEPT_BYTES, inlet, |chunk| drop(io::stderr().write_all(chunk)))
     }
 
     /// Copies nothing, and keeps enough to tell that a result is too large.
     pub(super) fn result(from: impl Read + Send + 'static) -> io::Result<Self> {
-        Self::start(from, RESULT_BYTES_MAX + 1, |_chunk| {})
+        Self::start(from, RESULT_BYTES_MAX + 1, None, |_chunk| {})
     }
 
     fn start(
         mut from: impl Read + Send + 'static,
         kept_bytes: usize,
+        mut inlet: Option<Inlet>,
         write: impl Fn(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, progress) = watch::channel(RelayState::default());
@@ -108,8 +114,12 @@ impl Relay {
                 let chunk = match from.read(&mut buffer) {
                     Ok(count @ 1..) => buffer.get(..count).unwrap_or_default(),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                    Ok(_) | Err(_) => return,
+                    // Before the sender, whose end tells that all text has been passed on.
+                    Ok(_) | Err(_) => return drop(inlet),
                 };
+                if let Some(inlet) = &mut inlet {
+                    inlet.write(chunk);
+                }
                 sender.send_modify(|RelayState { kept, is_writing }| {
                     kept.extend(chunk);
                     if let Some(surplus) = kept.len().checked_sub(kept_bytes) {

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::guard::Guard;
+use super::kept_output::KeptOutput;
 use super::output::{Destination, Relay};
 use super::reaper::Reaper;
 use crate::failure::Failure;
@@ -43,7 +44,7 @@ impl Program {
     /// Checks that the program exists and is executable, before any message depends on it.
     pub(super) fn find(
         command: Vec<OsString>,
-        keeps_result: bool,
+        destination: Destination,
         reaper: Reaper,
         guard: Guard,
     ) -> Result<Self, Failure> {
@@ -52,7 +53,7 @@ impl Program {
             name: words.next().unwrap_or_default(),
             arguments: words.collect(),
             connection: profile::for_children()?,
-            destination: if keeps_result { Destination::Result } else { Destination::find() },
+            destination,
             reaper,
             guard,
             output_closed: CancellationToken::new(),
@@ -79,6 +80,7 @@ impl Program {
         &self,
         variables: Vec<(String, String)>,
         body: Bytes,
+        kept: Option<&KeptOutput>,
     ) -> io::Result<Process> {
         let mut command = Command::new(&self.name);
         for (name, value) in &self.connection {
@@ -109,12 +111,13 @@ impl Program {
             stderr: None,
             has_ended: false,
         };
+        let inlet = || kept.map(KeptOutput::inlet);
         process.stdout = match stdout {
             Some(stdout) if self.destination == Destination::Result => Some(Relay::result(stdout)?),
-            Some(stdout) => Some(Relay::stdout(stdout, self.output_closed.clone())?),
+            Some(stdout) => Some(Relay::stdout(stdout, self.output_closed.clone(), inlet())?),
             None => None,
         };
-        process.stderr = stderr.map(Relay::stderr).transpose()?;
+        process.stderr = stderr.map(|stderr| Relay::stderr(stderr, inlet())).transpose()?;
         // A program need not read its input.
         thread::Builder::new().spawn(move || stdin.map(|mut stdin| stdin.write_all(&body)))?;
         Ok(process)

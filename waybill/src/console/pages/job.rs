@@ -9,6 +9,7 @@ use waybill_protocol::job::{JobName, JobRecord, JobState, JobStatus, Progress, r
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::MessageDescription;
 
+use super::job_output;
 use crate::broker::{Broker, body};
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
@@ -51,11 +52,12 @@ pub(in crate::console) async fn locate(visit: &Visit) -> Result<Location, Proble
             (button("Dead letter", "/messages", &[("topic", &dlq_topic(&group)), ("id", &id)]))
         }
     };
+    let output = job_output::render(visit, &broker, &group, &job.status).await?;
     Ok(Location::Alone(Page {
         buttons,
         title: "Job".to_owned(),
         subtitle: html! { span.mono { (printable(&id)) } " in " (origin(visit, &topic)) },
-        content: card_of(visit, &broker.address, &group, &job),
+        content: html! { (card_of(visit, &broker.address, &group, &job)) (output) },
         ..Page::default()
     }))
 }
@@ -84,7 +86,9 @@ pub(super) async fn cards(
     for group in groups.into_iter().take(GROUPS_MAX) {
         let request = jobs::status(group, &message.topic, JobName::Id(&message.message_id), 0);
         if let Some(answer) = visit.call(broker, request.command()).await? {
-            cards.push(card_of(visit, &broker.address, group, &body(&answer)?));
+            let job: JobRecord = body(&answer)?;
+            cards.push(card_of(visit, &broker.address, group, &job));
+            cards.push(job_output::render(visit, broker, group, &job.status).await?);
         }
     }
     Ok(html! { @for card in cards { (card) } })

@@ -7,6 +7,7 @@ mod fairness;
 pub(super) mod group;
 pub(super) mod group_settings;
 pub(super) mod job;
+mod job_output;
 mod jobs;
 pub(super) mod leases;
 pub(super) mod lists;

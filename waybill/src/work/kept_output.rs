@@ -1,0 +1,163 @@
+//! `--keep-output`: sends what a job's program prints to the server, as the job's output.
+//!
+//! The program never waits for the server. Its text collects in a bounded buffer meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use waybill_protocol::internal::output::DELIVERY_BYTES_MAX;
+
+use crate::client::{CallError, Client};
+
+/// The most text of one call.
+const CALL_BYTES: usize = 256 * 1024;
+/// The time between the calls for a program that keeps printing, and after a failed call.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The pauses that a quiet program saves up. Its last lines before a `waybill job fail`, after
+/// which the server takes no more, then go at once.
+const SAVED_PAUSES: Duration = Duration::from_secs(2);
+/// The longest time for which a job's outcome waits for its last text.
+const LAST_WORDS: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct Unsent {
+    text: String,
+    /// No more text is taken.
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct Buffer {
+    unsent: Mutex<Unsent>,
+    changed: Notify,
+}
+
+/// The output of one delivery, on its way to the server.
+pub(super) struct KeptOutput {
+    buffer: Arc<Buffer>,
+    sender: AbortOnDropHandle<Result<(), CallError>>,
+}
+
+impl KeptOutput {
+    pub(super) fn start(client: Client, token: String) -> Self {
+        let buffer = Arc::new(Buffer::default());
+        let shared = Arc::clone(&buffer);
+        let sender = tokio::spawn(async move {
+            let sent = send_all(&client, &token, &shared).await;
+            *shared.unsent.lock() = Unsent { text: String::new(), is_closed: true };
+            sent
+        });
+        Self { buffer, sender: AbortOnDropHandle::new(sender) }
+    }
+
+    /// Returns the inlet for one stream of the program.
+    pub(super) fn inlet(&self) -> Inlet {
+        Inlet { buffer: Arc::clone(&self.buffer), rest: Vec::new() }
+    }
+
+    /// Waits briefly for the last text, and logs what is not kept.
+    pub(super) async fn finish(self, message_id: &str) {
+        self.buffer.unsent.lock().is_closed = true;
+        self.buffer.changed.notify_one();
+        let reason = match timeout(LAST_WORDS, self.sender).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(error))) => error.message().to_owned(),
+            _late => "the server has not answered in time".to_owned(),
+        };
+        tracing::warn!(message_id, reason, "some of the job's output is not kept");
+    }
+}
+
+/// Turns the bytes of one stream into text.
+pub(super) struct Inlet {
+    buffer: Arc<Buffer>,
+    /// The start of a character whose end has not been read yet.
+    rest: Vec<u8>,
+}
+
+impl Inlet {
+    pub(super) fn write(&mut self, bytes: &[u8]) {
+        self.rest.extend(bytes);
+        let tail = self.rest.utf8_chunks().last().map_or(&[][..], |chunk| chunk.invalid());
+        let is_cut = str::from_utf8(tail).is_err_and(|error| error.error_len().is_none());
+        let whole = self.rest.len() - if is_cut { tail.len() } else { 0 };
+        self.pass_on(whole);
+    }
+
+    fn pass_on(&mut self, length: usize) {
+        let bytes: Vec<u8> = self.rest.drain(..length).collect();
+        let mut unsent = self.buffer.unsent.lock();
+        // With this much, the server reaches its limit, and records the gap itself.
+        if !unsent.is_closed && unsent.text.len() as u64 <= DELIVERY_BYTES_MAX {
+            unsent.text.push_str(&String::from_utf8_lossy(&bytes));
+            self.buffer.changed.notify_one();
+        } else {
+            unsent.is_closed = true;
+        }
+    }
+}
+
+impl Drop for Inlet {
+    fn drop(&mut self) {
+        self.pass_on(self.rest.len());
+    }
+}
+
+async fn send_all(client: &Client, token: &str, buffer: &Buffer) -> Result<(), CallError> {
+    let mut from = 0;
+    let mut due = None;
+    while let Some(text) = next_text(buffer).await {
+        let body = json!({ "from": from, "text": text });
+        while let Err(error) = client.lease_call(token, "output", &body).await {
+            if !error.is_outage() {
+                return Err(error);
+            }
+            sleep(PAUSE).await;
+        }
+        from += text.len();
+        let now = Instant::now();
+        let earliest = now.checked_sub(SAVED_PAUSES).unwrap_or(now);
+        let next = due.map_or(earliest, |due: Instant| earliest.max(due + PAUSE));
+        due = Some(next.min(now + PAUSE));
+        tokio::select! {
+            () = sleep_until(next.min(now + PAUSE)) => {}
+            () = until_urgent(buffer) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Waits for text, and takes that of one call. Returns `None` after the last.
+async fn next_text(buffer: &Buffer) -> Option<String> {
+    loop {
+        {
+            let mut unsent = buffer.unsent.lock();
+            let most = unsent.text.len().min(CALL_BYTES);
+            if let Some(end) = (1..=most).rev().find(|end| unsent.text.is_char_boundary(*end)) {
+                return Some(unsent.text.drain(..end).collect());
+            }
+            if unsent.is_closed {
+                return None;
+            }
+        }
+        buffer.changed.notified().await;
+    }
+}
+
+/// Returns once a pause would gain nothing: a whole call is ready, or no more text comes.
+async fn until_urgent(buffer: &Buffer) {
+    loop {
+        {
+            let unsent = buffer.unsent.lock();
+            if unsent.is_closed || unsent.text.len() >= CALL_BYTES {
+                return;
+            }
+        }
+        buffer.changed.notified().await;
+    }
+}
