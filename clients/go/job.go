@@ -37,6 +37,8 @@ type Job struct {
 	saving     sync.Mutex
 	checkpoint checkpoint
 
+	output outputBuffer
+
 	mu          sync.Mutex
 	stopReason  StopReason
 	progress    *progress // the newest that is not yet sent

@@ -152,7 +152,11 @@ func (w *worker) begin(received *delivery) {
 	go func() {
 		var result []byte
 		err := errGoexit
-		defer func() { w.finish(own, job.conclude(result, err)) }()
+		defer func() {
+			end := job.conclude(result, err)
+			job.output.finish()
+			w.finish(own, end)
+		}()
 		result, err = job.execute(context.WithValue(ctx, jobKey{}, job))
 	}()
 }

@@ -9,6 +9,7 @@ import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
 import { joinChildren, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
+import { capture, OutputWriter } from "./output.js";
 import type { ProgressBox } from "./progress-box.js";
 import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
@@ -32,6 +33,7 @@ export interface Definitions {
   schedules: Map<string, Declared>;
   jobHooks: Hook<Job>[];
   starts: Starts;
+  capturesLogs: boolean;
 }
 
 export interface ServedQueue {
@@ -67,6 +69,7 @@ export class Delivery extends Job {
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
   #progressBox?: ProgressBox;
+  #output?: OutputWriter;
   #joinShapes?: Map<string, string>;
   #openJoins = 0;
   #isForNewerCode = false;
@@ -123,6 +126,7 @@ export class Delivery extends Job {
     this.#target = target;
     // Workers of 0.4.0 keep this time in the checkpoint.
     delete this.#stored.state.unknownSince;
+    if (this.#source.definitions.capturesLogs) capture(this.#message, (text) => this.write(text));
 
     let outcome: Outcome | undefined;
     try {
@@ -142,6 +146,7 @@ export class Delivery extends Job {
     } finally {
       this.#hasEnded = true;
       this.#progressBox?.close();
+      if (this.#output) await this.#output.finish();
     }
     // `Promise.all` of two joins rejects while the second is still sending.
     if (this.#joins) await this.#joins;
@@ -212,6 +217,13 @@ export class Delivery extends Job {
     this.#progressBox ??= this.#source.keeper?.relayProgress(target, this.#message.receiptHandle);
     this.#progressBox?.write(this.#progress);
     if (!this.#isReporting) void this.#sendProgress();
+  }
+
+  protected override writeOutput(text: string): void {
+    if (this.#hasEnded) return;
+    const { warn } = this.#queue.connection;
+    this.#output ??= new OutputWriter(this.#reports.output, this.#message, warn);
+    this.#output.write(text);
   }
 
   protected override join(

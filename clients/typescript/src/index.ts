@@ -17,6 +17,7 @@ export { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { SendOptions } from "./message.js";
 export type { Transaction } from "./outbox.js";
+export type { Output } from "./output.js";
 export { Queue, type QueueOptions, work } from "./queue.js";
 export type { Run } from "./run.js";
 export type { PutScheduleOptions, Schedule, ScheduleOptions, Schedules } from "./schedule.js";

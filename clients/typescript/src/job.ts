@@ -79,6 +79,11 @@ export class Job<Checkpoint = unknown> {
     this.reportProgress?.(fraction, text);
   }
 
+  /** Adds text to the job's output, in the background. An attempt keeps its first 4 MiB. */
+  write(text: string): void {
+    this.writeOutput?.(String(text));
+  }
+
   /**
    * Sends each call once, and returns the results when all these children have ended.
    *
@@ -117,6 +122,9 @@ export class Job<Checkpoint = unknown> {
 
   /** @internal */
   protected reportProgress?(fraction: number, text?: string): void;
+
+  /** @internal */
+  protected writeOutput?(text: string): void;
 
   /** @internal */
   protected join(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {

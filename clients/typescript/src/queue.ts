@@ -63,11 +63,14 @@ export interface QueueOptions {
   maxUnfinished?: number | undefined;
   /** The same for their size. */
   maxUnfinishedBytes?: number | undefined;
+  /** This code's workers add what each job writes to `console` and the like to its output. */
+  captureLogs?: boolean | undefined;
 }
 
 /** New values for some settings. `null` restores a default. */
 type Changes = {
-  [Name in Exclude<keyof QueueOptions, "client" | "ordered">]?: QueueOptions[Name] | null;
+  [Name in Exclude<keyof QueueOptions, "client" | "ordered" | "captureLogs">]?:
+    QueueOptions[Name] | null;
 };
 
 const defaultClient = new Client();
@@ -83,6 +86,7 @@ export class Queue {
     schedules: new Map(),
     jobHooks: [],
     starts: new Starts(),
+    capturesLogs: false,
   };
   readonly #sendHooks: Hook<Send>[] = [];
   readonly #origins = new Map<string, Origin>();
@@ -97,13 +101,14 @@ export class Queue {
         `invalid queue name ${JSON.stringify(name)}; use letters, digits, _ and -`,
       );
     }
-    const { client = defaultClient, ...settings } = options;
+    const { client = defaultClient, captureLogs = false, ...settings } = options;
     if (!("connection" in Object(client))) {
       throw new TypeError("client must be a Client; use new Client({ endpoint })");
     }
     client.followPod(name);
     this.#client = client;
     this.#settings = settings;
+    this.#definitions.capturesLogs = captureLogs;
   }
 
   /** Defines a kind of job. Without a handler, it can be sent, and `handle` adds one later. */

@@ -1,6 +1,7 @@
 import { Batcher } from "./batcher.js";
 import type { Connection } from "./connection.js";
 import { fromFailure, hasStatus, isQueueMissing, type Stopped } from "./errors.js";
+import type { OutputEntry } from "./output.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
@@ -8,7 +9,9 @@ import type * as wire from "./wire.js";
 const OUTCOME_PATIENCE_MS = 500;
 
 /** The reports to one broker. Each yields nothing, or else why the lease has ended. */
-type Batchers = Record<"ack" | "nack" | "extend", Batcher<wire.Report, Stop>>;
+type Batchers = Record<"ack" | "nack" | "extend", Batcher<wire.Report, Stop>> & {
+  output: Batcher<OutputEntry, undefined>;
+};
 type Stop = Stopped["reason"] | undefined;
 
 /** Returns a job's batchers. A slow broker must not hold up others, or their jobs would stall. */
@@ -36,10 +39,22 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
       ack: batcher("/leases/ack", OUTCOME_PATIENCE_MS),
       nack: batcher("/leases/nack", OUTCOME_PATIENCE_MS),
       extend: batcher("/leases/extend"),
+      output: newOutputBatcher(connection, signal),
     };
     byBroker.set(broker, batchers);
     return batchers;
   };
+}
+
+function newOutputBatcher(connection: Connection, signal?: AbortSignal): Batchers["output"] {
+  return new Batcher<OutputEntry, undefined>(connection, {
+    async submit(entries) {
+      const body = { entries, partial: true };
+      const answer = await connection.request<wire.Results>("/leases/output", body, { signal });
+      return answer.results.map(({ error }) => error && fromFailure(error));
+    },
+    size: ({ text }) => text.length,
+  });
 }
 
 /** Cuts the queue, the offset and the time from a delivery's name. Each job pays for it twice. */

@@ -11,6 +11,7 @@ import { readEvents } from "./events.js";
 import { changeJobs, readWithMessage } from "./manage.js";
 import { checkOptions } from "./options.js";
 import { ABSENCE_CAUSES, isExpected, sentAt } from "./outbox.js";
+import type { Output } from "./output.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { resultOf } from "./result.js";
 import { type Status, statusOf } from "./status.js";
@@ -18,6 +19,7 @@ import { pause } from "./time.js";
 import type * as wire from "./wire.js";
 
 const WARN_AFTER_MS = 5000;
+const OUTPUT_WAIT_MS = 10_000;
 
 type JobEvent =
   ({ event: "status" | "end" } & wire.Job) | { event: "failure"; error: wire.Failure };
@@ -25,6 +27,20 @@ type JobEvent =
 interface WaitOptions {
   /** Ends the wait with the signal's reason. The job goes on. */
   signal?: AbortSignal | undefined;
+}
+
+interface OutputOptions extends WaitOptions {
+  /** With false, the output ends after what is stored. */
+  follow?: boolean | undefined;
+  /** The cursor of an earlier part, to go on behind it. */
+  after?: string | undefined;
+}
+
+interface OutputPage {
+  parts: Output[];
+  next: string;
+  more: boolean;
+  ended: boolean;
 }
 
 /** Throws if the job that has the id or unique key of a send belongs to another function. */
@@ -104,6 +120,30 @@ export class Run<Result = unknown> {
       } catch (error) {
         await connection.backOff(this.#explain(error), failures, signal);
       }
+    }
+  }
+
+  /** Yields what the job has written, and then what it writes, until it has ended. */
+  async *output(options: OutputOptions = {}): AsyncGenerator<Output, void> {
+    checkOptions(options, ["follow", "after", "signal"]);
+    const { follow = true, signal } = options;
+    const { connection } = this.#queue;
+    const waitMs = follow ? OUTPUT_WAIT_MS : 0;
+    // Without a signal, a call would be repeated only for the client's timeout.
+    const until = follow ? (signal ?? new AbortController().signal) : undefined;
+    if (this.#sentAt !== undefined) {
+      await this.#arrive(follow ? Infinity : connection.timeoutMs, signal);
+    }
+    for (let after = options.after ?? ""; ;) {
+      const path = `${this.#path}/output?waitMs=${waitMs}&after=${encodeURIComponent(after)}`;
+      const read = () =>
+        connection.request<OutputPage>(path, undefined, { method: "GET", waitMs, signal });
+      const page = await connection.repeat(read, until).catch((error: unknown) => {
+        throw this.#explain(error);
+      });
+      yield* page.parts;
+      if (page.ended || !(follow || page.more)) return;
+      after = page.next;
     }
   }
 

@@ -71,6 +71,11 @@ func run(ctx context.Context, job *waybill.Job, script *function, args arguments
 			err = job.Save(checkpoint{args.Value})
 		case "progress":
 			job.Progress(0.5, "half")
+		case "write":
+			var text string
+			if err = json.Unmarshal(args.Value, &text); err == nil {
+				_, err = fmt.Fprint(job, text)
+			}
 		case "wait":
 			err = wait(ctx, job)
 		case "error":
@@ -142,6 +147,15 @@ func answer(ctx context.Context, script *function, asked request) (fields, error
 	case "status":
 		status, err := run.Status(ctx)
 		return fields{"state": status.State, "attempts": status.Attempts}, err
+	case "output":
+		parts := [][]any{}
+		for part, err := range run.Output(ctx) {
+			if err != nil {
+				return nil, err
+			}
+			parts = append(parts, []any{part.Attempt, part.First, part.Gap, part.Text})
+		}
+		return fields{"parts": parts}, nil
 	case "cancel":
 		cancelled, err := run.Cancel(ctx)
 		return fields{"cancelled": cancelled}, err

@@ -7,6 +7,7 @@ from ._function import Function
 from ._hooks import Send
 from ._job import Job
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped
+from ._output import Output
 from ._queue import Queue, awork, work
 from ._run import Run
 from ._schedule import Schedule, Schedules
@@ -21,6 +22,7 @@ __all__ = [
     "Job",
     "JobFailed",
     "JobNotFound",
+    "Output",
     "Queue",
     "Rejected",
     "RetryAfter",

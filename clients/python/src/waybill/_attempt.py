@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec.json import decode
 
-from . import _depth, _hooks, _join, _saved_ends, _trace
+from . import _capture, _depth, _hooks, _join, _saved_ends, _trace
 from ._board import HAS_LOOP, NO_THREAD
 from ._call import Definition
 from ._channel import Report
@@ -78,6 +78,13 @@ class Attempt:
 
     async def run(self, registry: Registry, threads: Threads) -> Outcome | None:
         """Returns None for a job that the end of the session will release."""
+        _capture.enter(self.delivery.write if registry.captures_logs else None)
+        outcome = await self._run(registry, threads)
+        if output := self.delivery.output:
+            await output.finish()
+        return outcome
+
+    async def _run(self, registry: Registry, threads: Threads) -> Outcome | None:
         try:
             if self._tag == OLD_TICK_TAG:
                 return await self._hand_over_tick(registry)

@@ -18,6 +18,7 @@ from msgspec.json import decode, encode
 
 from ._batching import Batcher, Results, Statuses, Watcher, batch_size
 from ._errors import Error, Rejected, Unavailable, is_queue_missing, read_error, server_too_old
+from ._message import Message
 from ._threads import has_green_threads, on_shared_loop
 from ._transport import Transport
 from ._wire import (
@@ -32,7 +33,7 @@ from ._wire import (
 
 T = TypeVar("T")
 Report = Literal["ack", "nack", "extend"]
-Operation = Literal["send", "status"] | Report
+Operation = Literal["send", "status", "output"] | Report
 
 # The least `apiLevel` of a server that has all the calls and fields in this library.
 API_LEVEL = 1
@@ -162,6 +163,12 @@ class Channel(ABC):
                 return cast(StopReason, error._reason or "lost")
             raise
         return None
+
+    async def write_output(self, message: Message, sent_bytes: int, text: str) -> None:
+        """Appends to the output of a delivery, through any outage."""
+        entry = encode({"receiptHandle": message.receipt_handle, "from": sent_bytes, "text": text})
+        broker = message.delivery.rsplit(":", 3)[0]
+        await self.repeat(lambda: self._submit("output", entry, broker))
 
     async def status(self, id: str) -> Fields | None:
         """Makes one try to read a job without its result. Returns None if there is none."""

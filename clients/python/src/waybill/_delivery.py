@@ -2,17 +2,22 @@
 
 import asyncio
 import contextlib
+import threading
 
 from ._board import FREE, Cell, Progress, ProgressReport
 from ._channel import Channel
 from ._codec import Checkpoint
 from ._errors import Error
 from ._message import Message
+from ._output import Writer
 from ._threads import notify
 from ._wire import Fields, StopReason
 
 PROGRESS_INTERVAL_S = 0.25
 JOB_TIMEOUT_PROPERTY = "WAYBILL_JOB_TIMEOUT_MS"
+
+# Two threads of a job may make its first write at once.
+first_write = threading.RLock()
 
 
 class Delivery:
@@ -33,6 +38,7 @@ class Delivery:
         self._progress: Progress | None = None
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
+        self.output: Writer | None = None
 
     def job_timeout_s(self) -> float:
         """Returns the job's own timeout or its queue's, whichever is shorter."""
@@ -67,6 +73,15 @@ class Delivery:
         if not self._has_news:
             self._has_news = True
             notify(self.loop, self._start_reporter)
+
+    def write(self, text: str) -> None:
+        """May be called on any thread, and in a tight loop."""
+        if not self.output:
+            with first_write:
+                if not (self.output or self.is_over):
+                    self.output = Writer(self.channel, self.message, self.loop)
+        if self.output:
+            self.output.write(text)
 
     def show_thread(self, thread: int) -> None:
         """Tells the keeper where the function runs, in case it blocks the worker."""

@@ -117,6 +117,11 @@ class Job:
                 warn_of_range(self.function)
             self._delivery.report_progress(Progress(fraction, printable(text[:256])))
 
+    def write(self, text: str) -> None:
+        """Adds text to the job's output, in the background. An attempt keeps its first 4 MiB."""
+        if self._delivery:
+            self._delivery.write(str(text))
+
     def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
         """Sends each call once, and returns these children when all have ended.
 

@@ -98,6 +98,7 @@ class Queue:
         tenant_rate_limit: The same for each tenant.
         max_unfinished: A broker with this many unfinished jobs refuses sends.
         max_unfinished_bytes: The same for their size.
+        capture_logs: This code's workers add the `logging` records of each job to its output.
     """
 
     def __init__(
@@ -121,6 +122,7 @@ class Queue:
         tenant_rate_limit: float | str | None = None,
         max_unfinished: int | None = None,
         max_unfinished_bytes: int | None = None,
+        capture_logs: bool = False,
     ) -> None:
         settings = present(ordered=ordered) | stated(
             retries=retries,
@@ -143,6 +145,7 @@ class Queue:
         self._client = client or _client.default
         self._client._follow_pod(name)
         self._registry = Registry(self._client, self._spec)
+        self._registry.captures_logs = capture_logs
         self._drained_parents: set[str] = set()
 
     def __repr__(self) -> str:

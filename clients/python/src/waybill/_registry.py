@@ -52,6 +52,7 @@ class Registry:
         self.functions: dict[str, Definition[Any]] = {}
         self.schedules: dict[str, Fields] = {}
         self.hooks = Hooks()
+        self.captures_logs = False
         # By a function's name, or by the id of a hook.
         self._sources: dict[str | int, Source] = {}
 

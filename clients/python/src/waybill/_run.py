@@ -6,11 +6,12 @@ import time
 from collections.abc import AsyncGenerator, Generator
 from typing import Generic, TypeVar, cast
 
-from . import _arrival, _manage
+from . import _arrival, _manage, _output
 from ._call import Definition
 from ._channel import LAST_LOOK_S, Channel, check_repeat, timed_out
 from ._codec import as_json
 from ._errors import Error, JobFailed, JobNotFound, Rejected, Unavailable
+from ._output import Output
 from ._transport import block
 from ._wire import Duration, Fields, Status, read_status, seconds
 
@@ -81,6 +82,21 @@ class Run(Generic[R]):
     def afollow(self) -> AsyncGenerator[Status, None]:
         """Like `follow`, for `async for`."""
         return self._follow(is_blocking=False)
+
+    def output(
+        self, *, follow: bool = True, after: str | None = None
+    ) -> Generator[Output, None, None]:
+        """Yields what the job has written, and then what it writes, until it has ended.
+
+        Without `follow`, it ends after what is stored. `after` is the cursor of an earlier part.
+        """
+        return _manage.iterate(self._output(follow, after, is_blocking=True))
+
+    def aoutput(
+        self, *, follow: bool = True, after: str | None = None
+    ) -> AsyncGenerator[Output, None]:
+        """Like `output`, for `async for`."""
+        return self._output(follow, after, is_blocking=False)
 
     def _channel(self, is_blocking: bool) -> Channel:
         if not self.id:
@@ -164,6 +180,20 @@ class Run(Generic[R]):
                 async for job in jobs:
                     if (status := read_status(job)) != last:
                         yield (last := status)
+        except Rejected as error:
+            if error.code.endswith("NOT_FOUND"):
+                raise JobNotFound(str(error)) from None
+            raise
+
+    async def _output(
+        self, follows: bool, after: str | None, is_blocking: bool
+    ) -> AsyncGenerator[Output, None]:
+        channel = await self._arrived(is_blocking, _arrival.AGE_MAX_S if follows else None)
+        parts = _output.read(channel, self.id, follows, after or "")
+        try:
+            async with contextlib.aclosing(parts):
+                async for part in parts:
+                    yield part
         except Rejected as error:
             if error.code.endswith("NOT_FOUND"):
                 raise JobNotFound(str(error)) from None

@@ -395,6 +395,49 @@ def joins(trial):
     assert status["attempts"] == 1 and "a failure" in status["error"]
 
 
+def shown(answer):
+    """Returns a probe's parts as one text, with a mark for each attempt and each gap."""
+    parts = answer["parts"]
+    return "".join(f"[{n}]" * first + "…" * gap + text for n, first, gap, text in parts)
+
+
+@case
+def output(trial):
+    """Text arrives while its job runs, once despite a lost response, and before the outcome."""
+    trial.create(retries=1)
+    fault = trial.proxy.plan("lose response", "/leases/")
+    job = trial.send("write", "wait", "write", "write", "error", value="ü😀\n")
+    follower = trial.caller()
+    follower.tell("output", id=job)
+    trial.work()
+    trial.until("the text is stored", lambda: trial.group(f"jobs/{job}/output")["parts"])
+    trial.until("the response is lost", lambda: fault.has_struck)
+    trial.open_gate()
+    expected = "".join(f"[{attempt}]" + 3 * "ü😀\n" for attempt in (1, 2))
+    assert shown(follower.answer()) == expected
+    assert shown(follower.ask("output", id=job)) == expected
+    assert follower.ask("output", id="none") == {"error": "not-found"}
+
+
+@case
+def endless_output(trial):
+    """Text beyond the limit, or a server that does not answer it, costs the job nothing."""
+    trial.create()
+    text = "x😀" * 100_000
+    job = trial.send(*["write"] * 12, "wait", value=text)
+    trial.work()
+    trial.until("the limit is reached", lambda: b"OUTPUT_FULL" in trial.proxy.responses)
+    trial.open_gate()
+    assert trial.reaches(job, "succeeded")["attempts"] == 1
+    kept = (12 * text).encode()[: 4 << 20].decode(errors="ignore")
+    is_cut_at_limit = shown(trial.caller().ask("output", id=job)) == f"[1]{kept}…"
+    assert is_cut_at_limit
+
+    fault = trial.proxy.plan("delay", "/output")
+    assert trial.result(trial.send("write", value="unanswered")) == "unanswered"
+    assert fault.has_struck
+
+
 @case
 def schedules(trial):
     trial.create()

@@ -81,6 +81,7 @@ public class Probe {
       switch (step) {
         case "save" -> job.save(new Saved(script.value()));
         case "progress" -> job.progress(0.5, "half");
+        case "write" -> job.write((String) script.value());
         case "wait" -> awaitGate(job);
         case "error" -> throw new IOException("an error");
         case "crash" -> throw new OutOfMemoryError("a crash");
@@ -126,6 +127,13 @@ public class Probe {
       return switch (request.get("do").asText()) {
         case "send" -> object().put("id", callOf(script, request).send().id());
         case "result" -> object().putPOJO("value", script.get(id).result());
+        case "output" -> {
+          List<Object> parts = new ArrayList<>();
+          Run<Object> run = script.get(id);
+          run.output(
+              it -> parts.add(List.of(it.attempt(), it.isFirst(), it.followsGap(), it.text())));
+          yield object().putPOJO("parts", parts);
+        }
         case "cancel" -> object().put("cancelled", script.get(id).cancel());
         default -> {
           Status status = script.get(id).status();

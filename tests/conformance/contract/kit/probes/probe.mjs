@@ -34,6 +34,7 @@ function define(queue) {
     for (const step of steps) {
       if (step === "save") await job.save({ saved: value });
       if (step === "progress") job.progress(0.5, "half");
+      if (step === "write") job.write(value);
       if (step === "wait") await wait(job);
       if (step === "error") throw new Error("an error");
       if (step === "crash") throw "a crash";
@@ -57,6 +58,11 @@ async function answer(script, { do: action, id, steps, value, atMs, options }) {
   }
   const run = script.get(id);
   if (action === "result") return { value: await run.result() };
+  if (action === "output") {
+    const parts = [];
+    for await (const part of run.output()) parts.push([part.attempt, part.first, part.gap, part.text]);
+    return { parts };
+  }
   if (action === "cancel") return { cancelled: await run.cancel() };
   const { state, attempts } = await run.status();
   return { state, attempts };

@@ -47,6 +47,8 @@ def define(queue: waybill.Queue) -> Any:
                     job.save({"saved": value})
                 case "progress":
                     job.progress(0.5, "half")
+                case "write":
+                    job.write(value)
                 case "wait":
                     wait(job)
                 case "error":
@@ -83,6 +85,9 @@ def answer(script: Any, request: dict[str, Any]) -> dict[str, object]:
     run = script.get(request["id"])
     if request["do"] == "result":
         return {"value": run.result()}
+    if request["do"] == "output":
+        parts = [[part.attempt, part.first, part.gap, part.text] for part in run.output()]
+        return {"parts": parts}
     if request["do"] == "cancel":
         return {"cancelled": run.cancel()}
     status = run.status()

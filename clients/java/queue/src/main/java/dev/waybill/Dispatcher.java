@@ -173,6 +173,7 @@ final class Dispatcher implements Session.Owner {
   private void process(Job job) throws InterruptedException {
     try {
       Outcome outcome = Attempt.run(job);
+      job.output.finish();
       if (outcome != null && outcome.isAck()) {
         lastAck = report(job, outcome);
       } else if (outcome != null) {

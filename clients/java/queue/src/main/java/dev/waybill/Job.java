@@ -18,6 +18,7 @@ public final class Job {
   final JobQueue queue;
   final JsonNode message;
   final Joins joins = new Joins(this);
+  final OutputWriter output;
   private final Reports reports;
 
   /** Checkpoints are stored one after another, so a repeated one never replaces a newer one. */
@@ -33,6 +34,7 @@ public final class Job {
     this.queue = queue;
     this.message = message;
     this.reports = reports;
+    output = new OutputWriter(reports.connection, message);
     checkpoint = Checkpoint.read(message.path("checkpoint").textValue());
   }
 
@@ -113,6 +115,11 @@ public final class Job {
     if (!isReporting) {
       sendProgress();
     }
+  }
+
+  /** Adds text to the job's output. It never blocks. An attempt keeps its first 4 MiB. */
+  public void write(String text) {
+    output.write(String.valueOf(text));
   }
 
   /**

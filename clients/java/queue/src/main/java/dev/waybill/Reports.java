@@ -15,7 +15,7 @@ final class Reports {
   /** A slow broker must not hold up the reports to the others. */
   private record Lane(String verb, String broker) {}
 
-  private final Connection connection;
+  final Connection connection;
   private final Map<Lane, Batcher> batchers = new ConcurrentHashMap<>();
   private volatile boolean isClosed;
 

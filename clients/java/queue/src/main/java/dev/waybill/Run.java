@@ -7,6 +7,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Consumer;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -19,6 +20,7 @@ public final class Run<R> {
   private static final Pattern OUTBOX_ID = Pattern.compile("[0-9a-f]{20}-tx([0-9a-f]{11})");
   private static final long OUTBOX_AGE_MAX_MS = 24 * 3_600_000;
   private static final long LONG_WAIT_MS = 5000;
+  private static final long OUTPUT_WAIT_MS = 10_000;
   private static final String ABSENCE_CAUSES =
       "its transaction is still open or was rolled back, no relay has sent it (see `waybill outbox"
           + " status`), or the relay has rejected it (see `waybill outbox rejected`)";
@@ -88,6 +90,19 @@ public final class Run<R> {
   /** Returns the job's current status. */
   public Status status() {
     return new Status(end != null ? end : call("GET", ""));
+  }
+
+  /** Passes on what the job has written, and then what it writes, until the job has ended. */
+  public void output(Consumer<Output> reader) throws InterruptedException {
+    arrive(Connection.FOR_EVER);
+    String path = "/jobs/" + Connection.escape(id) + "/output?waitMs=" + OUTPUT_WAIT_MS;
+    JsonNode wait = Json.object().put("waitMs", OUTPUT_WAIT_MS);
+    JsonNode page = Json.object();
+    while (!page.path("ended").asBoolean()) {
+      String next = path + "&after=" + Connection.escape(page.path("next").asText());
+      page = Connection.repeat(Connection.FOR_EVER, () -> request("GET", next, wait));
+      page.path("parts").forEach(part -> reader.accept(new Output(part)));
+    }
   }
 
   /** Cancels the job and its descendants. Returns false if the job had already ended. */

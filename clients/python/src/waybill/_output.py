@@ -1,0 +1,122 @@
+"""The text that a job writes: sends it in the background, and reads it."""
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass
+from urllib.parse import quote
+
+from ._channel import LAST_LOOK_S, Channel
+from ._errors import Error
+from ._message import Message
+from ._threads import notify
+from ._wire import Fields, log, printable
+
+PAUSE_S = 0.2
+CALL_CHARACTERS = 256 << 10
+# With this much, the server reaches its limit, and records the gap itself.
+UNSENT_CHARACTERS = (4 << 20) + 1
+LAST_WORDS_S = 5
+WAIT_S = 10
+
+
+@dataclass(frozen=True, kw_only=True)
+class Output:
+    """A part of what a job has written.
+
+    Attributes:
+        text: One or more writes.
+        attempt: The attempt that has written it.
+        first: Whether the function has begun again here, and may repeat what it wrote before.
+        gap: Whether text before this part is missing.
+        cursor: The value of `after` for the output that follows.
+    """
+
+    text: str
+    attempt: int
+    first: bool
+    gap: bool
+    cursor: str
+
+
+class Writer:
+    """Collects the text of one delivery on any thread, and sends it on the worker's loop."""
+
+    def __init__(self, channel: Channel, message: Message, loop: asyncio.AbstractEventLoop) -> None:
+        self._channel, self._message, self._loop = channel, message, loop
+        # Reentrant, because a signal's handler may log in the middle of a write.
+        self._lock = threading.RLock()
+        self._unsent: list[str] = []
+        self._unsent_characters = self._sent_bytes = 0
+        self._is_closed = False
+        self._has_ended = asyncio.Event()
+        self._sender: asyncio.Task[None] | None = None
+
+    def write(self, text: str) -> None:
+        with self._lock:
+            if self._is_closed or not text:
+                return
+            if not self._unsent:
+                notify(self._loop, self._start)
+            self._unsent.append(text[: UNSENT_CHARACTERS - self._unsent_characters])
+            self._unsent_characters += len(self._unsent[-1])
+            self._is_closed = self._unsent_characters == UNSENT_CHARACTERS
+
+    async def finish(self) -> None:
+        """Waits briefly for the last text, since the server takes none after the job's end."""
+        self._is_closed = True
+        self._has_ended.set()
+        self._start()
+        if sender := self._sender:
+            try:
+                if not (await asyncio.wait([sender], timeout=LAST_WORDS_S))[0]:
+                    self._give_up("the server has not answered in time")
+            finally:
+                sender.cancel()
+
+    def _start(self) -> None:
+        if self._unsent and (not self._sender or self._sender.done()):
+            self._sender = self._loop.create_task(self._send_all())
+
+    def _take(self) -> str:
+        with self._lock:
+            text = "".join(self._unsent)
+            rest = text[CALL_CHARACTERS:]
+            self._unsent, self._unsent_characters = [rest] if rest else [], len(rest)
+        return printable(text[:CALL_CHARACTERS])
+
+    async def _send_all(self) -> None:
+        while text := self._take():
+            try:
+                await self._channel.write_output(self._message, self._sent_bytes, text)
+            except Error as error:
+                return self._give_up(str(error))
+            self._sent_bytes += len(text.encode())
+            if self._unsent_characters < CALL_CHARACTERS:
+                with contextlib.suppress(asyncio.TimeoutError):
+                    await asyncio.wait_for(self._has_ended.wait(), PAUSE_S)
+
+    def _give_up(self, reason: str) -> None:
+        with self._lock:
+            self._is_closed, self._unsent = True, []
+        log.warning("some output of job %s is not kept: %s", self._message.message_id, reason)
+
+
+async def read(
+    channel: Channel, id: str, follows: bool, after: str
+) -> AsyncGenerator[Output, None]:
+    wait_s = WAIT_S if follows else 0
+
+    async def call() -> Fields:
+        query = f"after={quote(after, safe='')}&waitMs={wait_s * 1000}"
+        path = f"{channel.path}/jobs/{quote(id, safe='')}/output?{query}"
+        return await channel.transport.call("GET", path, timeout=wait_s and wait_s + LAST_LOOK_S)
+
+    while True:
+        page = await (channel.repeat(call) if follows else channel.repeat(call, channel.timeout))
+        for part in page["parts"]:
+            yield Output(**{name: part[name] for name in Output.__annotations__})
+        if page["ended"] or not (follows or page["more"]):
+            return
+        after = page["next"]

@@ -1,0 +1,63 @@
+"""A job's output. The kit has the cases that every library passes."""
+
+import asyncio
+
+import pytest
+import waybill
+
+APP = """
+import asyncio, logging, waybill
+queue = waybill.Queue("q", capture_logs=True)
+log = logging.getLogger("shop")
+log.propagate = False
+
+@queue.job
+def on_thread(job, name):
+    job.write("begun\\n")
+    log.info("below the level")
+    log.warning("from %s", name)
+
+@queue.job
+async def on_loop(job, name):
+    job.write("begun\\n")
+    await asyncio.sleep(0.05)
+    log.warning("from %s", name)
+"""
+
+
+@pytest.mark.parametrize("options", ["--concurrency 4", "--processes 2"])
+def test_each_job_captures_its_own_records(site, options):
+    (site.folder / "logged.py").write_text(APP)
+    queue, runs = site.queue(), {}
+    for tag in ("on_thread", "on_loop"):
+        function = queue.job(name=tag)(lambda job, name: None)
+        runs |= {name: function.send(name) for name in (f"{tag} 1", f"{tag} 2")}
+    site.start("-m", "waybill", "logged", *options.split())
+    for name, run in runs.items():
+        begun, record = "".join(part.text for part in run.output()).splitlines()
+        assert begun == "begun" and record.endswith(f" WARNING shop: from {name}")
+
+
+def test_a_reader_resumes_at_a_cursor_and_need_not_follow(site):
+    queue = site.queue()
+
+    @queue.job
+    async def talk(job):
+        job.write("one \udc80")
+        while not (site.folder / "go").exists():
+            await asyncio.sleep(0.02)
+        job.write("two")
+
+    run = talk.send()
+    assert list(run.output(follow=False)) == []
+    site.work(queue)
+    first = next(run.output())
+    assert (first.text, first.attempt, first.first) == ("one \\udc80", 1, True)
+    assert list(run.output(follow=False)) == [first]
+    (site.folder / "go").touch()
+
+    async def rest():
+        return [(part.text, part.first) async for part in run.aoutput(after=first.cursor)]
+
+    assert asyncio.run(rest()) == [("two", False)]
+    waybill.Job().write("A job that a test creates needs no server.")

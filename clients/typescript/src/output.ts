@@ -1,0 +1,129 @@
+// The text that a job writes: sends it in the background, and captures what the job logs.
+import type { Batcher } from "./batcher.js";
+import { runningJob } from "./depth.js";
+import { Unavailable } from "./errors.js";
+import { pause } from "./time.js";
+import type * as wire from "./wire.js";
+
+const PAUSE_MS = 200;
+const CALL_CHARACTERS = 256 << 10;
+/** With this much, the server reaches its limit, and records the gap itself. */
+const UNSENT_CHARACTERS = (4 << 20) + 1;
+const LAST_WORDS_MS = 5000;
+
+/** A part of what a job has written. */
+export interface Output {
+  /** One or more writes. */
+  text: string;
+  /** The attempt that has written it. */
+  attempt: number;
+  /** True if the handler has begun again here, and may repeat what it wrote before. */
+  first: boolean;
+  /** True if text before this part is missing. */
+  gap: boolean;
+  /** The value of `after` for the output that follows. */
+  cursor: string;
+}
+
+/** @internal */
+export interface OutputEntry {
+  receiptHandle: string;
+  from: number;
+  text: string;
+}
+
+/**
+ * Collects the text of one delivery, and sends it.
+ *
+ * @internal
+ */
+export class OutputWriter {
+  readonly #ended = new AbortController();
+  #unsent = "";
+  #sentBytes = 0;
+  #isClosed = false;
+  #hasGivenUp = false;
+  #sending?: Promise<void>;
+
+  constructor(
+    private readonly batcher: Batcher<OutputEntry, undefined>,
+    private readonly message: wire.Received,
+    private readonly warn: (text: string) => void,
+  ) {}
+
+  write(text: string): void {
+    if (this.#isClosed || !text) return;
+    this.#unsent += text.slice(0, UNSENT_CHARACTERS - this.#unsent.length);
+    this.#isClosed = this.#unsent.length === UNSENT_CHARACTERS;
+    this.#sending ??= this.#sendAll().catch((error: unknown) => this.#giveUp(String(error)));
+  }
+
+  /** Waits briefly for the last text, since the server takes none after the job's end. */
+  async finish(): Promise<void> {
+    this.#isClosed = true;
+    this.#ended.abort();
+    const timer = new AbortController();
+    const late = pause(LAST_WORDS_MS, timer.signal).then(() => true);
+    if (await Promise.race([this.#sending, late])) this.#giveUp("the server is too slow");
+    timer.abort();
+  }
+
+  async #sendAll(): Promise<void> {
+    // The writes of this turn of the event loop share the first call.
+    await Promise.resolve();
+    while (this.#unsent) {
+      const cutsPair = (this.#unsent.codePointAt(CALL_CHARACTERS - 1) ?? 0) > 0xffff;
+      const length = CALL_CHARACTERS + Number(cutsPair);
+      // This also replaces a lone surrogate, which the server would refuse.
+      const bytes = Buffer.from(this.#unsent.slice(0, length));
+      this.#unsent = this.#unsent.slice(length);
+      await this.#send(bytes.toString());
+      this.#sentBytes += bytes.length;
+      if (this.#unsent.length < CALL_CHARACTERS) await pause(PAUSE_MS, this.#ended.signal);
+    }
+    this.#sending = undefined;
+  }
+
+  async #send(text: string): Promise<void> {
+    const entry = { receiptHandle: this.message.receiptHandle, from: this.#sentBytes, text };
+    while (!this.#hasGivenUp) {
+      try {
+        return await this.batcher.add(entry, 0);
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error;
+        await pause(PAUSE_MS);
+      }
+    }
+  }
+
+  #giveUp(reason: string): void {
+    if (this.#hasGivenUp) return;
+    this.#hasGivenUp = this.#isClosed = true;
+    this.#unsent = "";
+    this.warn(`some output of job ${this.message.messageId} is not kept: ${reason}`);
+  }
+}
+
+const capturing = new WeakMap<wire.Received, (text: string) => void>();
+let isInstalled = false;
+
+/**
+ * Copies what is written to standard output and standard error in the context of this job.
+ *
+ * @internal
+ */
+export function capture(message: wire.Received, write: (text: string) => void): void {
+  capturing.set(message, write);
+  if (isInstalled) return;
+  isInstalled = true;
+  for (const stream of [process.stdout, process.stderr]) {
+    const original = stream.write.bind(stream) as (...parts: unknown[]) => boolean;
+    stream.write = (chunk: unknown, ...rest: unknown[]) => {
+      const job = runningJob.getStore();
+      const copy = job && capturing.get(job);
+      if (typeof chunk === "string") copy?.(chunk);
+      else if (chunk instanceof Uint8Array) copy?.(Buffer.from(chunk).toString());
+      return original(chunk, ...rest);
+    };
+  }
+}

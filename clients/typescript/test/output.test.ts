@@ -1,0 +1,67 @@
+// A job's output. The kit has the cases that every library passes.
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import type { Output } from "waybill-queue";
+import { standalone } from "./processes.js";
+import { reaches, Scene, stopOf } from "./scene.js";
+
+const server = await standalone();
+
+async function textOf(parts: AsyncIterable<Output>): Promise<string> {
+  let text = "";
+  for await (const part of parts) text += part.text;
+  return text;
+}
+
+describe("output", { concurrency: 4 }, () => {
+  for (const options of ["{ concurrency: 2 }", "{ processes: 2 }"]) {
+    it(`has each job's own logs with ${options}`, async (t) => {
+      const scene = await Scene.open(t, server);
+      const folder = scene.application("");
+      const code = `
+        import { Queue } from "waybill-queue";
+        const queue = new Queue("${scene.name}", { captureLogs: true });
+        queue.job("talk", async ({ name }, job) => {
+          job.write("begun\\n");
+          await new Promise((resolve) => setTimeout(resolve, 50));
+          console.log("from %s", name);
+          console.error(name);
+        });
+        await queue.work(${options});`;
+      writeFileSync(join(folder, "app.mjs"), code);
+      const talk = scene.queue.job<{ name: string }>("talk");
+      const [a, b] = await Promise.all([talk.send({ name: "a" }), talk.send({ name: "b" })]);
+      scene.start(folder, ["app.mjs"]);
+      assert.equal(await textOf(a.output()), "begun\nfrom a\na\n");
+      assert.equal(await textOf(b.output()), "begun\nfrom b\nb\n");
+    });
+  }
+
+  it("can be read without following, and from a cursor", async (t) => {
+    const scene = await Scene.open(t, server);
+    const talk = scene.queue.job("talk", async (_, job) => {
+      job.write("one \udc80");
+      await stopOf(job);
+    });
+    const run = await talk.send();
+    assert.equal(await textOf(run.output({ follow: false })), "");
+    scene.work();
+    const { text, cursor } = (await run.output().next()).value as Output;
+    assert.equal(text, "one \ufffd");
+    const rest = textOf(run.output({ after: cursor }));
+    await run.cancel();
+    assert.equal(await rest, "");
+  });
+
+  it("costs its job nothing if the server lacks the call", async (t) => {
+    const scene = await Scene.open(t, server);
+    scene.refusal = 404;
+    scene.refuses = ({ path }) => path.endsWith("/leases/output");
+    const run = await scene.queue.job("talk", (_, job) => job.write("text")).send();
+    scene.work();
+    await reaches(run, "succeeded");
+    assert(scene.warnings.some((line) => line.includes("is not kept")));
+  });
+});
