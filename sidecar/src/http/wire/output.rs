@@ -19,7 +19,11 @@ pub struct WriteOutput {
     pub text: String,
 }
 
-impl Lenient for WriteOutput {}
+impl Lenient for WriteOutput {
+    fn read(json: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(json)
+    }
+}
 
 /// Text that one delivery of a job has written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
