@@ -151,8 +151,8 @@ def test_a_follower_goes_with_its_job_to_another_home(
     (job,) = queue.receive(**LONG)
     write(queue.sidecar, job, 0, "new home")
     queue.report("ack", job)
-    # The old home can no longer say whether it has more.
-    assert "".join(map(shown, parts)) == "…[2]new home"
+    # The old home can no longer say whether it has more, and a move restarts the attempts.
+    assert "".join(map(shown, parts)) == "…[1]new home"
 
 
 def test_what_a_program_prints_reaches_the_command_and_the_console(folder: Path) -> None:
