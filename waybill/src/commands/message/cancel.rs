@@ -58,12 +58,14 @@ fn may_have_moved(failure: &Failure) -> bool {
 }
 
 impl CancelArgs {
-    /// Cancels the job without printing, and returns the report.
-    pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+    /// Cancels the job without printing, and returns the report, and whether selected jobs may
+    /// have moved to another broker.
+    pub(crate) async fn apply(&self, broker: &Broker) -> Result<(String, bool), Failure> {
         if !self.jobs.names_one() {
-            return Ok(self.summary(&self.jobs.walk(broker, JobAction::Cancel, false).await?));
+            let tally = self.jobs.walk(broker, JobAction::Cancel, false).await?;
+            return Ok((self.summary(&tally), tally.is_draining));
         }
-        Ok(self.text(&self.cancel(broker, false).await?, false))
+        Ok((self.text(&self.cancel(broker, false).await?, false), false))
     }
 
     async fn cancel_many(&self, format: Format) -> Result<(), Failure> {

@@ -70,6 +70,10 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
         for (id, reason) in &trial.total.refusals {
             plan.warnings.push(printable(&format!("{id}: {reason}")));
         }
+        if action == JobAction::Cancel && !visit.has("job") {
+            let line = arguments(action, &source, filter.clone());
+            plan.second_look.push(line.for_broker(visit, &broker)?);
+        }
         if trial.total.selected.jobs > 0 || has_more {
             let line = arguments(action, &source, filter);
             plan.steps.push(line.for_broker(visit, &broker)?.making(change.clone()));

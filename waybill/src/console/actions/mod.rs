@@ -55,6 +55,8 @@ struct Plan {
     destructive: bool,
     rights: Vec<Right>,
     steps: Vec<Step>,
+    /// These follow if a step has met a broker whose jobs are moving to the others.
+    second_look: Vec<Step>,
     /// The address to return to.
     back: String,
 }
@@ -76,7 +78,7 @@ struct Ticket {
     /// The errors of brokers that the plan leaves out.
     gaps: BTreeSet<String>,
     started: AtomicBool,
-    /// One result per step.
+    /// One result per step that has run.
     results: OnceLock<Vec<Result<String, Failure>>>,
 }
 
@@ -215,7 +217,9 @@ pub(super) async fn start(visit: &Visit) -> Result<(), Problem> {
     let peer = visit.viewer.peer;
     let task = tickets.running.spawn(async move {
         let mut results = Vec::new();
-        for step in &ticket.plan.steps {
+        let mut steps = VecDeque::from_iter(&ticket.plan.steps);
+        let mut second_look = Some(&ticket.plan.second_look);
+        while let Some(step) = steps.pop_front() {
             let entry = Entry::begin(Record {
                 user: ticket.user.clone(),
                 from: peer.to_string(),
@@ -229,7 +233,10 @@ pub(super) async fn start(visit: &Visit) -> Result<(), Problem> {
                 (ticket.user.as_deref(), result.as_ref().err().map(Failure::message));
             tracing::info!(user, command = step.logged, error, "the console ran a command");
             entry.end(error.map_or(Outcome::Ok, Outcome::Failed));
-            results.push(result);
+            if matches!(result, Ok((_, true))) {
+                steps.extend(second_look.take().into_iter().flatten());
+            }
+            results.push(result.map(|(report, _)| report));
         }
         ticket.results.get_or_init(|| results);
         state.resample.notify_one();

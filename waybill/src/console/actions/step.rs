@@ -121,8 +121,15 @@ impl Step {
         Self { change, ..self }
     }
 
-    /// Runs the command and returns its report.
-    pub(super) async fn run(&self) -> Result<String, Failure> {
+    /// Runs the command. Returns its report, and whether jobs may have escaped to another broker.
+    pub(super) async fn run(&self) -> Result<(String, bool), Failure> {
+        match &self.operation {
+            Operation::Message(message::Command::Cancel(args)) => args.apply(&self.broker).await,
+            _other => Ok((self.apply().await?, false)),
+        }
+    }
+
+    async fn apply(&self) -> Result<String, Failure> {
         let broker = &self.broker;
         match &self.operation {
             Operation::Topic(topic::Command::Create(args)) => args.apply(broker).await,
@@ -146,7 +153,6 @@ impl Step {
                 let queues = broker.reset(args).await?.len();
                 Ok(format!("{} reset", counted(queues as u64, "queue")))
             }
-            Operation::Message(message::Command::Cancel(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Retry(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Run(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Redrive(args)) => args.apply(broker).await,

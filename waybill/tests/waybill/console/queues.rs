@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::rig::{Browser, Console, Reply, Shop};
-use crate::support::process::Dir;
+use crate::support::process::{Dir, until};
 
 const QUEUE: &str = "/queue?queue=videos";
 const ACT: &str = "/confirm?action=jobs&group=videos&topic=videos";
@@ -118,6 +118,26 @@ fn an_action_changes_only_the_chosen_jobs_of_its_state() {
     for invalid in ["do=run", "do=cancel&job=", "do=cancel&job=x,"] {
         browser.get(&format!("{ACT}&jobs=waiting&{invalid}")).status(400);
     }
+}
+
+#[test]
+fn a_cancel_looks_again_at_the_brokers_to_which_jobs_may_have_moved() {
+    let target = studio("");
+    let dir = Dir::new();
+    let file = dir.file("broker.yaml", "brokerPermission: 6");
+    let source = Shop::with(dir, &["--broker-config", file.to_str().unwrap()]);
+    source.admin("queue create videos");
+    send(&source, "stays", "");
+    source.dir.file("broker.yaml", "brokerPermission: 4");
+    let more = ["message", "send", "--queue", "videos", "--body", "x"];
+    until("the broker is read-only", || source.waybill.client(&more).code != Some(0));
+    let (_console, browser) =
+        Console::start(&["--broker", &target.waybill.broker, "--broker", &source.waybill.broker]);
+    browser.wait_for("/", "videos");
+    let preview = browser.get(&format!("{ACT}&jobs=waiting&do=cancel"));
+    send(&target, "moved", "");
+    browser.confirm(&preview);
+    assert_eq!(names(&tab(&target.browser, "cancelled")), ["moved"]);
 }
 
 #[test]
