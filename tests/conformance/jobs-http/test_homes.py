@@ -268,6 +268,18 @@ def test_an_ordered_queue_keeps_its_order(homes: Homes) -> None:
     assert "cannot be spread" in refusal(homes.broker(homes.home("q")), "queue move q --home none")
 
 
+def test_a_schedule_sends_to_a_queue_with_another_home(homes: Homes) -> None:
+    JobQueue(homes, "planner")
+    target = JobQueue(homes, "target", jobTimeoutMs=1000)
+    assert homes.home("planner") != homes.home("target")
+    settings = NIGHTLY | {"job": {"body": "planned", "jobTimeoutMs": 2000}}
+    schedules = [{"name": "nightly", "queue": "target", "settings": settings}]
+    listed = put(homes.sidecar, "planner/schedules", start=True, worker="a@1", schedules=schedules)
+    assert "that of the job queue target" in listed["warnings"][0]
+    homes.sidecar.call("queues/planner/schedules/nightly/run", {})
+    assert target.finish(1) == ["planned"]
+
+
 def test_a_parent_and_its_children_have_different_homes(homes: Homes) -> None:
     parents, children = JobQueue(homes, "parents"), JobQueue(homes, "children")
     used = {homes.home("parents"), homes.home("children")}

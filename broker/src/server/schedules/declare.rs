@@ -14,6 +14,7 @@ use waybill_protocol::internal::schedules::{
 use waybill_protocol::job::JobState;
 use waybill_store::Admit;
 
+use super::targets::Targets;
 use super::{Queue, Rejection, jobs, requests};
 use crate::core::schedules::calendar::{Calendar, read_time};
 use crate::core::schedules::workers::UNNAMED;
@@ -44,9 +45,11 @@ pub(super) async fn apply(
         return Err(Rejection::Refused(RefusalKind::Invalid, text));
     }
     let mut answer = ScheduleAnswer::default();
+    let mut targets = Targets::default();
     for schedule in &list.schedules {
-        requests::check(queue, schedule)?;
-        if let Some(text) = requests::excess_timeout(queue, schedule) {
+        let group = &targets.find(queue, &schedule.definition).await?.group;
+        requests::check(queue, schedule, group)?;
+        if let Some(text) = requests::excess_timeout(schedule, group) {
             // A worker only logs this, since a change of its queue must not keep it from starting.
             if list.owner != Owner::Code {
                 return Err(Rejection::Refused(RefusalKind::Invalid, text));
@@ -164,7 +167,9 @@ async fn withdraw_unattended(
     row: &ScheduleRow,
     times: &[i64],
 ) -> Vec<i64> {
-    let room_ms = jobs::room_ms(queue, &row.definition);
+    let Ok(room_ms) = Targets::default().room_ms(queue, &row.definition).await else {
+        return Vec::new();
+    };
     let mut times = times.to_vec();
     times.retain(|time| *time >= room_ms);
     if times.is_empty() {

@@ -13,6 +13,7 @@ use waybill_protocol::job::JobState;
 use waybill_store::Admit;
 
 use super::jobs::{self, Destination, Router};
+use super::targets::Targets;
 use super::{Queue, old_ticks};
 use crate::core::OutgoingMessage;
 use crate::core::schedules::calendar::{Calendars, time_text};
@@ -39,6 +40,7 @@ struct Bundle {
 struct Round {
     calendars: Calendars,
     router: Router,
+    targets: Targets,
     bundles: BTreeMap<Destination, Bundle>,
     /// The ids of the jobs that give way, by job queue.
     withdrawn: BTreeMap<String, Vec<String>>,
@@ -100,7 +102,7 @@ impl Round {
                 Box::pin(old_ticks::plain_until_ms(queue, name, &row, &calendar, now_ms)).await;
             row.plain_until_ms = row.plain_until_ms.max(until_ms);
         }
-        let room_ms = jobs::room_ms(queue, &row.definition);
+        let room_ms = self.targets.room_ms(queue, &row.definition).await?;
         let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {

@@ -63,21 +63,13 @@ pub(super) fn target<'a>(queue: &'a Queue<'_>, definition: &'a Definition) -> &'
     definition.target.as_deref().unwrap_or(queue.name())
 }
 
-/// Returns the latest date at which a worker had room for a job of a schedule, or `i64::MIN`.
-pub(super) fn room_ms(queue: &Queue<'_>, definition: &Definition) -> i64 {
-    let target = definition.target.as_deref().unwrap_or_default();
-    let stored_ms = queue.table.index().rooms.stored_ms(target);
-    // A date in the future is from a clock that was wrong.
-    let stored_ms = if stored_ms > queue.date() { i64::MIN } else { stored_ms };
-    seen_room_ms(queue, target).unwrap_or(stored_ms)
-}
-
 /// Returns the dates of room that have earned a job its place, and that the store still lacks.
 pub(super) fn unstored_rooms(queue: &Queue<'_>) -> RoomRow {
     let awaited = queue.table.index().rooms.awaited();
     let mut dates = RoomRow::new();
     for (target, stored_ms) in awaited {
-        let Some(seen_ms) = seen_room_ms(queue, &target) else { continue };
+        let name = if target.is_empty() { queue.name() } else { &target };
+        let Some(seen_ms) = seen_room_ms(queue.broker, name) else { continue };
         let seen_ms = seen_ms.min(queue.date());
         if rooms::differ(seen_ms, stored_ms) {
             dates.insert(target, seen_ms);
@@ -86,11 +78,10 @@ pub(super) fn unstored_rooms(queue: &Queue<'_>) -> RoomRow {
     dates
 }
 
-/// Returns the latest date of room since the broker's start. An empty target is the queue itself.
-fn seen_room_ms(queue: &Queue<'_>, target: &str) -> Option<i64> {
-    let target = if target.is_empty() { queue.name() } else { target };
-    let has_pullers = queue.broker.clients().is_read(target, target);
-    Some(queue.core.schedules.room_ms(target, has_pullers)).filter(|ms| *ms != i64::MIN)
+/// Returns the latest date since the broker's start at which a worker had room for a job.
+pub(super) fn seen_room_ms(broker: &Broker, target: &str) -> Option<i64> {
+    let has_pullers = broker.clients().is_read(target, target);
+    Some(broker.core().schedules.room_ms(target, has_pullers)).filter(|ms| *ms != i64::MIN)
 }
 
 /// Returns the writable message queues of a topic, sorted by broker.

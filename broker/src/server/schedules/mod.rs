@@ -18,6 +18,7 @@ mod moves;
 mod old_ticks;
 mod peer;
 mod requests;
+mod targets;
 mod timer;
 
 use std::sync::Arc;

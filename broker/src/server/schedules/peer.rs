@@ -10,6 +10,7 @@ use waybill_protocol::remoting::{Command, JsonBody};
 use waybill_protocol::topic::perm;
 
 use super::moves::{self, Page};
+use super::targets::Target;
 use super::{Queue, is_writable, jobs};
 use crate::Broker;
 use crate::core::OutgoingMessage;
@@ -23,6 +24,8 @@ use crate::server::{HandlerResult, ok_json, peers};
 pub(super) enum PeerRequest {
     /// Returns a [`Place`] for each of these job queues.
     Locate { queues: Vec<String> },
+    /// Returns the [`Target`] for a job queue that has its home at this broker.
+    Describe { queue: String },
     /// Stores jobs whose order key belongs to this broker.
     Store { topic: String, queue_id: i32, jobs: Vec<WireJob> },
     /// See [`jobs::find`].
@@ -37,6 +40,8 @@ pub(super) enum PeerRequest {
 #[serde(default)]
 pub(super) struct PeerAnswer {
     pub(super) places: Vec<Place>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) target: Option<Target>,
     pub(super) sent: Vec<SentJob>,
     pub(super) states: BTreeMap<String, JobState>,
 }
@@ -81,6 +86,7 @@ pub(in crate::server) async fn answer(broker: &Broker, command: &Command) -> Han
             // A role counts only once a restart would find it.
             broker.core().state.store().barrier().await?;
         }
+        PeerRequest::Describe { queue } => answer.target = Target::here(broker, &queue),
         PeerRequest::Store { topic, queue_id, jobs } => {
             let message = |WireJob { content, properties }| OutgoingMessage {
                 flag: 0,

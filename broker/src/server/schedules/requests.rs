@@ -10,13 +10,14 @@ use waybill_protocol::internal::schedules::{
     ScheduleAnswer, ScheduleRequest, check_name,
 };
 use waybill_protocol::message::properties;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_store::Admit;
 
 use super::fire::ABANDONED;
+use super::targets::Targets;
 use super::{Queue, Rejection, declare, jobs};
 use crate::core::schedules::calendar::{Calendar, Calendars, time_text};
 use crate::core::schedules::{plan, template};
-use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::schedule::ScheduleRow;
 
@@ -115,8 +116,10 @@ async fn put(
     if schedule.definition.target.is_some() {
         return Err(invalid("only a schedule in code can send to another queue".into()));
     }
-    check(queue, schedule)?;
-    if let Some(text) = excess_timeout(queue, schedule) {
+    let mut targets = Targets::default();
+    let group = &targets.find(queue, &schedule.definition).await?.group;
+    check(queue, schedule, group)?;
+    if let Some(text) = excess_timeout(schedule, group) {
         return Err(invalid(text));
     }
     let old = queue.table.read(name).await?;
@@ -177,8 +180,12 @@ fn delete(queue: &Queue<'_>, name: &str, force: bool) -> Result<ScheduleAnswer, 
     Ok(ScheduleAnswer { changed: true, ..ScheduleAnswer::default() })
 }
 
-/// Checks that a schedule has times, and that its queue takes its jobs.
-pub(super) fn check(queue: &Queue<'_>, schedule: &Declared) -> Result<(), Rejection> {
+/// Checks that a schedule has times, and that the job queue with this group takes its jobs.
+pub(super) fn check(
+    queue: &Queue<'_>,
+    schedule: &Declared,
+    group: &SubscriptionGroupConfig,
+) -> Result<(), Rejection> {
     let Declared { name, definition, .. } = schedule;
     check_name(name).map_err(invalid)?;
     let named = |problem: String| invalid(format!("schedule {name}: {problem}"));
@@ -190,10 +197,7 @@ pub(super) fn check(queue: &Queue<'_>, schedule: &Declared) -> Result<(), Reject
             "the cron expression {cron:?} never fires; check its day and month"
         )));
     }
-    let target = jobs::target(queue, definition);
-    let group = queue.core.state.catalog().group(target);
-    let group = group.ok_or_else(|| BrokerError::TopicNotFound(target.to_owned()))?;
-    template::check(definition, group.config.consume_message_orderly).map_err(named)?;
+    template::check(definition, group.consume_message_orderly).map_err(named)?;
     let id = template::job_id(name, now_ms);
     let job = template::job(name, definition, &id, now_ms, now_ms).map_err(named)?;
     let body_max = queue.broker.effective_config().max_message_size;
@@ -212,12 +216,14 @@ pub(super) fn check(queue: &Queue<'_>, schedule: &Declared) -> Result<(), Reject
 }
 
 /// Describes the problem if a schedule's job has a longer timeout than its queue allows.
-pub(super) fn excess_timeout(queue: &Queue<'_>, schedule: &Declared) -> Option<String> {
+pub(super) fn excess_timeout(
+    schedule: &Declared,
+    group: &SubscriptionGroupConfig,
+) -> Option<String> {
     let Declared { name, definition, sidecar_timeout_ms, .. } = schedule;
     let own_ms = OwnSettings::take(&mut definition.job.properties.clone()).job_timeout_ms?;
-    let target = jobs::target(queue, definition);
-    let group = queue.core.state.catalog().group(target)?;
-    let stated_ms = RENEW_MAX_TIME.number(&group.config.attributes).or(*sidecar_timeout_ms);
+    let target = &group.group_name;
+    let stated_ms = RENEW_MAX_TIME.number(&group.attributes).or(*sidecar_timeout_ms);
     let limit_ms = stated_ms.unwrap_or_else(|| SidecarConfig::default().renew_max_time_ms);
     if own_ms <= limit_ms {
         return None;
