@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 import failovers
+import homes
 import hosted
 import minio
 import postgres
@@ -37,6 +38,7 @@ SOAK: dict[str, Check] = {
     "fast-owner": failovers.fast_owner,
     "standby-given-up": partial(waits.broken_wait, disturb=waits.give_up_standby),
     "lost-zone": takeovers.lost_zone,
+    "lost-home": homes.lost_home,
     "moving": volumes.moving,
     "from-bucket": setups.from_bucket,
     "repair": volumes.repair,
