@@ -1,7 +1,7 @@
 //! TAKE_TURN, END_TURN and QUERY_LOAD, which are Waybill's own, and the wire form of their facts.
 
 use waybill_protocol::internal::turns::{
-    ATTEMPT, CLOSED_KEY, CurrentLimits, EndedLeases, FIRST_LEVEL, LeaseWatch,
+    ATTEMPT, CLOSED_KEY, CurrentLimits, EndedLeases, FIRST_LEVEL, FinishedJobs, LeaseWatch,
 };
 use waybill_protocol::remoting::codes::{canonical, own};
 use waybill_protocol::remoting::turns::{
@@ -25,6 +25,10 @@ pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         }
         own::END_TURN => {
             let end = TurnEnd::from_json(body)?;
+            if let Some(finished) = FinishedJobs::of(command) {
+                receive.note_finished(&end.group, &finished);
+                return Ok(ok());
+            }
             let ended = end.known.iter().map(|it| EndedLeases::of(command, &it.broker)).collect();
             receive
                 .end_turn(&end, ended, LeaseWatch::of(command), &peer.closed)

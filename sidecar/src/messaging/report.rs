@@ -195,6 +195,11 @@ impl Messaging {
             }
             return Ok(join_all(calls).await);
         }
+        if let Err(error) = &answers {
+            let reports = tokens.iter().zip(&batch.entries);
+            let ends = reports.filter(|(_, entry)| entry.report.outcome.ends_delivery());
+            self.messages.announce_finished(names, ends.map(|(token, _)| (&token.handle, error)));
+        }
         let mut results = Vec::with_capacity(tokens.len());
         let mut ended = Vec::with_capacity(tokens.len());
         for ((token, entry), answer) in tokens.into_iter().zip(&batch.entries).zip(answers?) {

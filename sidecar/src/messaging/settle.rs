@@ -178,6 +178,13 @@ impl Messaging {
             break;
         }
         let results = broker(leases_of(holder, &pending)).await;
+        if results.iter().any(Result::is_err) && !matches!(update, LeaseUpdate::Extend { .. }) {
+            let leases = leases_of(holder, &pending);
+            let failures = leases.iter().zip(&results).filter_map(|(lease, result)| {
+                result.as_ref().err().map(|error| (&lease.handle, error))
+            });
+            self.messages.announce_finished((holder.group, holder.topic), failures);
+        }
         for (settlement, result) in pending.into_iter().zip(&results) {
             match settlement.ticket {
                 SettlementTicket::Finish(ticket) => ticket.done(ack_outcome(update, result)),

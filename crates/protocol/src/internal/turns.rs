@@ -1,6 +1,6 @@
 //! Ext fields of [turns](crate::remoting::turns). Programs up to 0.3.0 ignore the new ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,7 @@ const MAX_KEY_LEASES: &str = "maxKeyLeases";
 const WATCH_LEASES: &str = "watchLeases";
 const WATCH_MS: &str = "watchMs";
 const ENDED_LEASES: &str = "endedLeases:";
+const FINISHED_JOBS: &str = "finishedJobs";
 const ENDED_KEYS_MAX: usize = 1_024;
 
 /// In the response to QUERY_LOAD: the limits that the broker has now.
@@ -68,6 +69,29 @@ pub struct EndedLeases {
     pub reserved: LeaseCount,
     /// The rest.
     pub others: LeaseCount,
+}
+
+/// In an END_TURN of no turn: jobs whose workers have finished, but could not tell their broker.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FinishedJobs {
+    /// The broker that has their leases.
+    pub broker: String,
+    /// A hash of each job's place, by which a repeated outcome counts once.
+    pub jobs: BTreeSet<u64>,
+}
+
+impl FinishedJobs {
+    /// Reads the field, if the request has a valid one.
+    #[must_use]
+    pub fn of(request: &Command) -> Option<Self> {
+        serde_json::from_str(request.ext.get(FINISHED_JOBS)?).ok()
+    }
+
+    /// Sets the field.
+    pub fn add_to(&self, request: &mut Command) {
+        request.ext.set(FINISHED_JOBS, serde_json::to_string(self).unwrap_or_default());
+    }
 }
 
 fn number<T: std::str::FromStr>(command: &Command, field: &str) -> Option<T> {

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use waybill_protocol::internal::turns::FinishedJobs;
 use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::Receiver;
@@ -64,6 +65,14 @@ impl Receiver {
     pub(super) fn silent_leases(&self, group: u32) -> Vec<PeerRow> {
         let limiter = self.limits.find(group);
         limiter.map(|it| it.memory.lock().peers.silent_rows(self.state.now())).unwrap_or_default()
+    }
+
+    /// Frees the places of jobs that have ended while their broker does not answer.
+    pub(crate) fn note_finished(&self, group: &str, finished: &FinishedJobs) {
+        let Some(group) = self.state.catalog.group(group) else { return };
+        if GroupLimits::of(&group.config.attributes).has_limit() {
+            self.limiter(group.id).memory.lock().peers.note_finished(finished);
+        }
     }
 
     /// Returns whether a group's rate allows a delivery now, here and in the turns given here.

@@ -4,9 +4,9 @@
 //! Every broker sees each turn begin and end. Two turns therefore see each other as long as one
 //! broker answers both, even if their sidecars disagree on who gives turns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use waybill_protocol::internal::turns::EndedLeases;
+use waybill_protocol::internal::turns::{EndedLeases, FinishedJobs};
 use waybill_protocol::remoting::TurnClaim;
 use waybill_protocol::remoting::turns::BrokerLeases;
 
@@ -18,6 +18,7 @@ use crate::rows::limits::PeerRow;
 const SILENT_MS: i64 = 60_000;
 const BROKERS_MAX: usize = 256;
 const CLAIMS_MAX: usize = 4_096;
+const FINISHED_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(in crate::core::receive) struct Peers {
@@ -30,11 +31,41 @@ pub(in crate::core::receive) struct Peers {
 struct Peer {
     row: PeerRow,
     silent_since_ms: Option<i64>,
+    /// The jobs in the row's count that have ended since, as their workers say.
+    finished: BTreeSet<u64>,
+}
+
+impl Peer {
+    fn running_leases(&self) -> u32 {
+        self.row.leases.saturating_sub(u32::try_from(self.finished.len()).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the row without the finished jobs.
+    fn running(&self) -> PeerRow {
+        let mut row = self.row.clone();
+        if !self.finished.is_empty() {
+            row.leases = self.running_leases();
+            // An outcome does not name its key, but no key has more leases than are left.
+            for (_, leases) in &mut row.key_leases {
+                *leases = row.leases.min(*leases);
+            }
+        }
+        row
+    }
 }
 
 impl Peers {
     pub(super) fn restore(&mut self, broker: String, row: PeerRow) {
-        self.brokers.insert(broker, Peer { row, silent_since_ms: None });
+        self.brokers.insert(broker, Peer { row, silent_since_ms: None, finished: BTreeSet::new() });
+    }
+
+    pub(super) fn note_finished(&mut self, finished: &FinishedJobs) {
+        let Some(peer) = self.brokers.get_mut(&finished.broker) else { return };
+        for job in &finished.jobs {
+            if peer.finished.len() < FINISHED_MAX.min(peer.row.leases as usize) {
+                peer.finished.insert(*job);
+            }
+        }
     }
 
     /// Returns the row of a broker that has leases.
@@ -57,7 +88,14 @@ impl Peers {
     /// Keeps the newer count. Returns whether the leases have changed.
     pub(super) fn learn(&mut self, now_ms: i64, count: &BrokerLeases, ended: EndedLeases) -> bool {
         let counted_ms = now_ms - count.age_ms.clamp(0, SILENT_MS);
-        let old = self.brokers.get(&count.broker).map(|peer| &peer.row);
+        let peer = self.brokers.get(&count.broker);
+        // The same count again must neither bring finished jobs back nor let them count twice.
+        if peer.is_some_and(|peer| !peer.finished.is_empty() && peer.row.version == count.version)
+            && count.version != 0
+        {
+            return false;
+        }
+        let old = peer.map(|peer| &peer.row);
         let is_newer = match old {
             None => self.brokers.len() < BROKERS_MAX && count.broker.len() <= 255,
             Some(old) if count.version == 0 => counted_ms >= old.counted_ms,
@@ -82,8 +120,9 @@ impl Peers {
             if now_ms - *peer.silent_since_ms.get_or_insert(now_ms) >= SILENT_MS {
                 peer.row = PeerRow { version: peer.row.version, ..PeerRow::default() };
             }
-            let key_leases = peer.row.key_leases.clone();
-            counts.push(BrokerLeases { key_leases, ..count_of(now_ms, broker, &peer.row) });
+            let row = peer.running();
+            let count = count_of(now_ms, broker, &row);
+            counts.push(BrokerLeases { key_leases: row.key_leases, ..count });
         }
         counts
     }
@@ -91,12 +130,15 @@ impl Peers {
     /// Returns the rows that turns count for silent brokers now.
     pub(super) fn silent_rows(&self, now_ms: i64) -> Vec<PeerRow> {
         let counts = |peer: &&Peer| peer.silent_since_ms.is_some_and(|ms| now_ms - ms < SILENT_MS);
-        self.brokers.values().filter(counts).map(|peer| peer.row.clone()).collect()
+        self.brokers.values().filter(counts).map(Peer::running).collect()
     }
 
     /// Returns the recent counts, for sidecars and brokers that know nothing of [`Self::silent`].
     pub(super) fn recent(&self, now_ms: i64) -> Vec<BrokerLeases> {
-        let counts = self.brokers.iter().map(|(broker, peer)| count_of(now_ms, broker, &peer.row));
+        let counts = self.brokers.iter().map(|(broker, peer)| BrokerLeases {
+            leases: peer.running_leases(),
+            ..count_of(now_ms, broker, &peer.row)
+        });
         counts.filter(|count| count.age_ms < SILENT_MS).collect()
     }
 
