@@ -120,6 +120,7 @@ impl Broker {
     /// This covers outages, delayed messages, dead letters, retention and health checks.
     /// [`Broker::serve`] starts it; callers that use only [`Broker::handle`] must run it.
     pub fn run_housekeeping(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        self.core().state.exchanges.await_first();
         Box::pin(async move {
             tokio::join!(
                 self.watch_outages(),

@@ -2,10 +2,10 @@
 //!
 //! - Key: the name, UTF-8.
 //! - Value: [`GroupInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
-//!   Versions that do not know the optional `resultsSinceMs` ignore it.
+//!   Versions that do not know the optional `resultsSinceMs` and `versions` ignore them.
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::internal::job_queue::{OwnSettings, is_queue_group};
+use waybill_protocol::internal::job_queue::{OwnSettings, Versions, is_queue_group};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::settings;
@@ -21,6 +21,9 @@ pub struct GroupInfo {
     /// The time at which results were last switched on, if they have ever been off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub results_since_ms: Option<i64>,
+    /// The versions of those settings of a job queue that were changed for all its brokers.
+    #[serde(default, skip_serializing_if = "Versions::is_empty")]
+    pub versions: Versions,
     /// The settings.
     pub config: SubscriptionGroupConfig,
 }

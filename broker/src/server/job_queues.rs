@@ -1,7 +1,9 @@
 //! OPEN_JOB_QUEUE, and the copy of a job queue that was created while this broker was away.
 
 use tracing::info;
-use waybill_protocol::internal::job_queue::{Parts, Placement, QueueRequest, Settings, check_name};
+use waybill_protocol::internal::job_queue::{
+    Parts, Placement, QueueRequest, Settings, SettingsVersion, check_name,
+};
 use waybill_protocol::remoting::{Command, JsonBody};
 
 use super::{HandlerResult, bounded_body, homes, ok_json, peers};
@@ -28,7 +30,8 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
         }
         QueueRequest::State { name, settings, intent } => {
             let settings = Settings::parse(&settings).map_err(BrokerError::InvalidParameter)?;
-            Box::pin(core.manage.state_job_queue(&name, &settings, intent)).await?;
+            let version = SettingsVersion::of(command);
+            Box::pin(core.manage.state_job_queue(&name, &settings, intent, version)).await?;
             name
         }
     };

@@ -2,6 +2,7 @@
 
 use waybill_ops::access::remoting::UNVERIFIED_ORIGIN;
 use waybill_protocol::deduplication::Deduplication;
+use waybill_protocol::internal::repeats::MAY_BE_ABANDONED;
 use waybill_protocol::message::{decode_batch, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::{canonical, own, request};
 use waybill_protocol::remoting::{
@@ -43,6 +44,12 @@ pub(super) async fn send(
             SendMessageRequestHeader::decode_v2(&command.ext)?
         }
     };
+    if command.ext.get(MAY_BE_ABANDONED).is_some() && broker.core().state.has_just_stood_still() {
+        let mut answer =
+            BrokerError::Busy("the broker has stood still; retry".into()).to_response();
+        answer.ext.set(MAY_BE_ABANDONED, "true");
+        return Ok(answer);
+    }
     let _permits = match command.body.len() {
         0..=waybill_ops::budget::SMALL_BYTES => None,
         bytes => Some(Box::pin(broker.large_sends.admit(&header.topic, bytes)).await?),

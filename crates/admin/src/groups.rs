@@ -2,6 +2,7 @@
 
 use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
 use waybill_protocol::group_settings::{self, Attributes};
+use waybill_protocol::internal::job_queue::SettingsVersion;
 use waybill_protocol::internal::pools::{PROGRESS, WorkloadReport};
 use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -44,11 +45,25 @@ pub fn put(
     existing: Option<&SubscriptionGroupConfig>,
     wanted: &SubscriptionGroupConfig,
 ) -> Request<()> {
+    put_shared(existing, wanted, None)
+}
+
+/// Like [`put`]. With a version, the brokers pass the change of a job queue on to each other.
+pub fn put_shared(
+    existing: Option<&SubscriptionGroupConfig>,
+    wanted: &SubscriptionGroupConfig,
+    version: Option<SettingsVersion>,
+) -> Request<()> {
     let none = Attributes::new();
     let before = existing.map_or(&none, |existing| &existing.attributes);
     let attributes = group_settings::changes(before, &wanted.attributes);
     let change = SubscriptionGroupConfig { attributes, ..wanted.clone() };
-    Request::done(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change))
+    let mut command =
+        Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change);
+    if let Some(version) = version {
+        version.add_to(&mut command);
+    }
+    Request::done(command)
 }
 
 /// Deletes a group, if it exists, with its leases and progress.

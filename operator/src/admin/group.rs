@@ -48,9 +48,11 @@ impl GroupSettings {
         let joins_pause = self.starts_paused
             && matches!(broker.ask(views::group(&self.name).if_supported()).await?, Some(None));
         let mut site = None;
+        let mut version = None;
         let existing = if self.is_job_queue {
             let parts = job_queue::find_placed(broker, &self.name, self.orderly).await?;
             site = Site::of(&parts);
+            version = Some(parts.next_version(waybill_ops::clock::now_ms()));
             parts.group
         } else {
             broker.ask(groups::find(&self.name)).await?
@@ -74,7 +76,7 @@ impl GroupSettings {
             Some(_) => Change::Changed,
         };
         if change != Change::Unchanged {
-            broker.ask(groups::put(existing.as_ref(), &wanted)).await?;
+            broker.ask(groups::put_shared(existing.as_ref(), &wanted, version)).await?;
         }
         Ok(ApplyOutcome { change, is_paused, site })
     }

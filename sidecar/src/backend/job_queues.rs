@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::job_queue::{
-    Definition, Parts, Placement, QueueRequest, is_queue_group, is_queue_topic,
+    Definition, Parts, Placement, QueueRequest, SettingsVersion, is_queue_group, is_queue_topic,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -107,7 +107,21 @@ impl MessageService {
         name: &str,
         request: &QueueRequest,
     ) -> Result<Parts, BackendError> {
-        let command = Step::Relayed.mark(request.command());
+        self.versioned_queue_request(broker, name, request, None).await
+    }
+
+    /// With a version, the brokers pass the change of settings on to each other.
+    pub(crate) async fn versioned_queue_request(
+        &self,
+        broker: &str,
+        name: &str,
+        request: &QueueRequest,
+        version: Option<SettingsVersion>,
+    ) -> Result<Parts, BackendError> {
+        let mut command = Step::Relayed.mark(request.command());
+        if let Some(version) = version {
+            version.add_to(&mut command);
+        }
         let answer = self.call(broker, name, command, self.request_timeout()).await?;
         match answer.code {
             response::SUCCESS => answer.json().map_err(unreadable),

@@ -49,6 +49,7 @@ pub(crate) use self::jobs::{FoundJobs, JobQuery, RejectedReport};
 pub use self::local::LocalTransport;
 pub use self::metrics::BackendMetrics;
 pub use self::remote::{remote_options, tls_provider};
+pub(crate) use self::send::RepeatCheck;
 pub use self::send::transactions::{Announcer, EndTransaction};
 pub use self::service::MessageService;
 pub(crate) use self::state::arrivals::Receiver;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use waybill_net::remoting::{PatientTransport, Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::internal::members::UPTIME_MS;
+use waybill_protocol::internal::repeats::MAY_BE_ABANDONED;
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig, codes::response};
 
 use super::broker_features::{BrokerFeatures, Feature};
@@ -166,7 +167,9 @@ impl MessageService {
         let (end, mut pause) = (Instant::now() + patience, limits::BUSY_PAUSE_MIN);
         loop {
             let answer = self.call(broker, topic, request.clone(), timeout).await?;
-            if answer.code != response::SYSTEM_BUSY || Instant::now() + pause >= end {
+            let is_busy =
+                answer.code == response::SYSTEM_BUSY && answer.ext.get(MAY_BE_ABANDONED).is_none();
+            if !is_busy || Instant::now() + pause >= end {
                 return Ok(answer);
             }
             tokio::time::sleep(pause).await;

@@ -36,6 +36,8 @@ impl From<Message> for NewMessage {
             due_ms: system.delivery_timestamp.map(epoch_ms),
             may_wait_long: false,
             is_once: false,
+            needs_key_check: false,
+            is_repeatable: false,
             recovery_ms: system.orphaned_transaction_recovery_duration.map(recovery_ms),
             delivery_attempt: system.delivery_attempt.unwrap_or_default(),
             born_ms: system.born_timestamp.map_or(0, epoch_ms),

@@ -2,7 +2,7 @@
 
 use hyper::header::{AUTHORIZATION, HeaderName, PROXY_AUTHORIZATION};
 use serde_json::Value;
-use waybill_protocol::internal::job_queue::OwnSettings;
+use waybill_protocol::internal::job_queue::{OwnSettings, UNIQUE_KEY};
 use waybill_protocol::job;
 
 use super::body::{explain, parse_leniently};
@@ -10,6 +10,7 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::message_ids::MessageIds;
 use super::new_job::NewJob;
+use super::queues;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
 use crate::limits;
 use crate::messaging::new_message::TRACESTATE_BYTES_MAX;
@@ -199,6 +200,11 @@ fn convert(
     message.topic = topic;
     if !has_id {
         message.message_id = ids.next(now_ms);
+    }
+    // The libraries repeat a send until it succeeds, and cannot tell their callers of `unchecked`.
+    if !message.is_once && queues::is_required(call) {
+        message.needs_key_check = message.user_properties.contains_key(UNIQUE_KEY);
+        message.is_repeatable = !message.needs_key_check;
     }
     let trace = call.head.headers.get(TRACEPARENT).filter(|it| it.len() <= TRACEPARENT_BYTES_MAX);
     let trace_state = trace.and_then(|_| header(call, job::TRACESTATE));

@@ -3,7 +3,7 @@
 use waybill_admin::jobs::Counted;
 use waybill_protocol::internal::job_queue::{
     CodeError, CodeRecord, Definition, Intent, Parts, Placement, QueueRequest, Settings,
-    stated_by_code,
+    SettingsVersion, stated_by_code,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
@@ -180,7 +180,7 @@ impl Messaging {
             }
             let Some(settings) = known.as_ref().or(first) else { break };
             is_first |= known.is_none();
-            let made = self.state_at(broker, name, settings, Intent::Open).await?;
+            let made = self.state_at(broker, name, settings, Intent::Open, None).await?;
             // Of concurrent callers, all go on with the settings that won at the first broker.
             known = known.or_else(|| stated(&made));
             *queue = made;
@@ -194,16 +194,18 @@ impl Messaging {
         name: &str,
         settings: &Settings,
         intent: Intent,
+        version: Option<SettingsVersion>,
     ) -> Result<Definition, BackendError> {
         let request =
             QueueRequest::State { name: name.to_owned(), settings: settings.to_map(), intent };
-        let parts = self.messages.queue_request(broker, name, &request).await?;
+        let parts = self.messages.versioned_queue_request(broker, name, &request, version).await?;
         parts.definition().ok_or_else(|| BackendError::TopicNotFound(name.to_owned()))
     }
 
     /// Changes the settings of a job queue on all brokers, and returns its group.
     ///
-    /// Nothing changes unless all brokers respond. If one fails after that, a repeat completes it.
+    /// Nothing changes unless all brokers respond, or pass the change on to those that do not. If
+    /// one fails after that, a repeat completes it.
     pub(crate) async fn update_queue(
         &self,
         caller: &Caller,
@@ -214,7 +216,9 @@ impl Messaging {
         let needs = Operation::CreateQueue.needs(name, name);
         self.access.authorize(&caller.identity, needs).map_err(Problem::from)?;
         let (survey, joined) = self.find_queue(name).await?;
-        if let Some(error) = survey.silent {
+        if let Some(error) = survey.silent
+            && !joined.pass_settings_on()
+        {
             return Err(error.into());
         }
         let mut definition = joined.definition().ok_or(QueueError::NotFound)?;
@@ -228,8 +232,9 @@ impl Messaging {
             stated_by_code(&queue.group, settings, Intent::Update)?;
             holders.push(broker);
         }
+        let version = Some(joined.next_version(self.clock.now_ms()));
         for broker in &holders {
-            definition = self.state_at(broker, name, settings, Intent::Update).await?;
+            definition = self.state_at(broker, name, settings, Intent::Update, version).await?;
         }
         self.messages.refresh_queue(&definition, holders.len());
         Ok(definition.group)

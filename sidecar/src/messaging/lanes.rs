@@ -22,6 +22,7 @@ pub(super) type Lane = Vec<(usize, NewMessage)>;
 pub(super) struct Kind {
     priority: Option<i32>,
     is_once: bool,
+    needs_key_check: bool,
 }
 
 impl Kind {
@@ -31,8 +32,9 @@ impl Kind {
     /// long, which fails the whole request.
     pub(super) fn of(message: &NewMessage) -> Option<Self> {
         let is_short = properties_size(message) <= MAX_PROPERTIES / 2;
-        (message.due_ms.is_none() && !message.is_half && is_short)
-            .then_some(Self { priority: message.priority, is_once: message.is_once })
+        let NewMessage { priority, is_once, needs_key_check, .. } = *message;
+        let kind = Self { priority, is_once, needs_key_check };
+        (message.due_ms.is_none() && !message.is_half && is_short).then_some(kind)
     }
 }
 

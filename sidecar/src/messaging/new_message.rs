@@ -51,6 +51,10 @@ pub struct NewMessage {
     pub may_wait_long: bool,
     /// It is a repeat if any broker knows its id. The messages of one send agree in this.
     pub is_once: bool,
+    /// It is stored only if every broker has denied its key. The messages of one send agree in this.
+    pub needs_key_check: bool,
+    /// Its sender would repeat it after a failure, so the sidecar may do that at another broker.
+    pub is_repeatable: bool,
     /// This is a half message, which a transaction commits later.
     pub is_half: bool,
     /// The time before the first transaction check.

@@ -8,7 +8,7 @@ use waybill_protocol::transaction::TransactionId;
 
 use super::new_message::{NewMessage, check_types_against, validate};
 use super::{Caller, Messaging, Problem, lite, permissions};
-use crate::backend::{SendRequest, SendResult, SendStatus};
+use crate::backend::{RepeatCheck, SendRequest, SendResult, SendStatus};
 
 /// Retry and dead-letter topics accept every message type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
@@ -66,7 +66,12 @@ impl Messaging {
                 Box::pin(self.allow_long_delays(&mut messages, self.clock.now_ms())).await;
             allowed.map_err(|problem| self.refuse(&messages, problem))?;
         }
-        let is_once = messages.first().is_some_and(|message| message.is_once);
+        let check = match messages.first() {
+            Some(first) if first.is_once => RepeatCheck::Id,
+            Some(first) if first.needs_key_check => RepeatCheck::Key,
+            _ => RepeatCheck::Usual,
+        };
+        let is_repeatable = messages.iter().all(|message| message.is_repeatable);
         let now_ms = self.clock.now_ms();
         let refuse = |problem| self.refuse(&messages, problem);
         let topic = validate(&messages, &self.config.get(), now_ms).map_err(refuse)?;
@@ -94,9 +99,19 @@ impl Messaging {
         let mut results = Vec::with_capacity(messages.len());
         for request in requests {
             let batch = messages.iter_mut().skip(results.len()).take(request.messages.len());
-            let answer = if is_once {
-                let store = async move { self.messages.store(&request, true).await };
+            let answer = if check != RepeatCheck::Usual {
+                let store = async move { self.messages.store(&request, check).await };
                 caller.in_time(Box::pin(store)).await
+            } else if is_repeatable && self.messages.can_change_broker(&request) {
+                let copy = request.clone();
+                let first = async move {
+                    if one_by_one {
+                        self.messages.send(request).await
+                    } else {
+                        self.messages.send_plain(request).await
+                    }
+                };
+                caller.in_time(Box::pin(self.messages.repeat_after(first, copy))).await
             } else if one_by_one {
                 caller.in_time(self.messages.send(request)).await
             } else {

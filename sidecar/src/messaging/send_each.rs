@@ -37,6 +37,12 @@ impl Messaging {
         let admitted = self.admit_list(caller, topic, messages.len()).await;
         admitted.inspect_err(|problem| self.count_refusal(topic, problem))?;
         self.allow_long_delays(&mut messages, called_ms).await?;
+        // Only in a spread queue is it worth the order of the list to send the other jobs apart.
+        if messages.iter().any(|message| message.needs_key_check)
+            && !self.messages.routes().is_spread(topic)
+        {
+            messages.iter_mut().for_each(|message| message.needs_key_check = !message.is_once);
+        }
         let mut results = if is_one_lane(&messages) {
             let lane = messages.into_iter().enumerate().collect();
             self.send_lane(caller, lane, called_ms, &mut None).await

@@ -1,7 +1,8 @@
 //! Finds and creates the two parts of a job queue, and gives it the settings that code states.
 
 use waybill_protocol::internal::job_queue::{
-    Definition, Intent, Parts, Settings, check_name, is_queue_group, stated_by_code,
+    Definition, Intent, Parts, Settings, SettingsVersion, check_name, is_queue_group,
+    stated_by_code,
 };
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
@@ -18,7 +19,9 @@ impl Manager {
             group.config != new_group(name) || !self.state.group_topics_of(group.id).is_empty()
         });
         let topics_max = config.auto_create_topic_max;
+        let latest = group.as_ref().map(|group| group.versions.latest());
         Parts {
+            settings_version: Some(latest.unwrap_or_default()),
             topic: catalog.topic(name).map(|topic| topic.config.clone()),
             group: group.map(|group| group.config.clone()),
             may_create: config.auto_create_topic_enable
@@ -40,6 +43,7 @@ impl Manager {
         name: &str,
         settings: &Settings,
         intent: Intent,
+        version: Option<SettingsVersion>,
     ) -> Result<(), BrokerError> {
         let change = |old: Option<&SubscriptionGroupConfig>| {
             let old = old.filter(|old| is_queue_group(&old.attributes));
@@ -54,7 +58,7 @@ impl Manager {
         if wanted.consume_message_orderly != before.config.consume_message_orderly {
             self.fit_topic(wanted).await?;
         }
-        let made = self.put_group(name, change).await?;
+        let made = self.change_group(name, version, change).await?;
         // Other code may have stated its settings in between.
         if intent == Intent::Open {
             self.fit_topic(made.config.clone()).await?;

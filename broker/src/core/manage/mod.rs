@@ -24,6 +24,7 @@ pub(crate) mod redrive;
 pub(crate) mod reset;
 mod retry;
 mod selection;
+mod shared_settings;
 mod shrink;
 mod stranded;
 pub(crate) mod transfer;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tracing::info;
 use waybill_protocol::expiry::Expiry;
+use waybill_protocol::internal::job_queue::Versions;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
@@ -148,6 +149,18 @@ impl Manager {
             Option<&SubscriptionGroupConfig>,
         ) -> Result<SubscriptionGroupConfig, BrokerError>,
     ) -> Result<Arc<GroupInfo>, BrokerError> {
+        self.put_versioned_group(name, |old, _versions| make(old)).await
+    }
+
+    /// Like [`Self::put_group`]. `make` may change the versions of the settings too.
+    pub(super) async fn put_versioned_group(
+        &self,
+        name: &str,
+        make: impl FnOnce(
+            Option<&SubscriptionGroupConfig>,
+            &mut Versions,
+        ) -> Result<SubscriptionGroupConfig, BrokerError>,
+    ) -> Result<Arc<GroupInfo>, BrokerError> {
         check_group_name(name)?;
         self.state.store.admit(Admit::State)?;
         let (old, info, commit) = {
@@ -157,10 +170,12 @@ impl Manager {
             if old.is_none() {
                 self.state.check_home(name)?;
             }
-            let wanted = make(old.as_ref().map(|old| &old.config))?;
+            let mut versions = old.as_ref().map(|old| old.versions.clone()).unwrap_or_default();
+            let wanted = make(old.as_ref().map(|old| &old.config), &mut versions)?;
             self.check_rebinding(old.as_deref(), &wanted)?;
             self.settle.check_results(&wanted)?;
-            let info = writer.put_group(wanted, self.state.date(), &mut batch)?;
+            let info =
+                writer.put_versioned_group(wanted, versions, self.state.date(), &mut batch)?;
             (old, info, self.state.submit_if_changed(batch))
         };
         let named = named_topics(&info);

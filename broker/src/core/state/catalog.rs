@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde::Serialize;
-use waybill_protocol::internal::job_queue::{is_queue_group, is_queue_topic};
+use waybill_protocol::internal::job_queue::{Versions, is_queue_group, is_queue_topic};
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
@@ -199,13 +199,26 @@ impl Writer<'_> {
         now_ms: i64,
         batch: &mut Batch,
     ) -> Result<Arc<GroupInfo>, BrokerError> {
+        let old = self.catalog.group(&config.group_name);
+        let versions = old.map(|old| old.versions.clone()).unwrap_or_default();
+        self.put_versioned_group(config, versions, now_ms, batch)
+    }
+
+    /// Like [`Self::put_group`], and replaces the versions of the settings too.
+    pub(in crate::core) fn put_versioned_group(
+        &mut self,
+        config: SubscriptionGroupConfig,
+        versions: Versions,
+        now_ms: i64,
+        batch: &mut Batch,
+    ) -> Result<Arc<GroupInfo>, BrokerError> {
         validate::group(&config)?;
         let info = match self.catalog.group(&config.group_name) {
-            Some(old) if old.config == config => return Ok(old),
+            Some(old) if old.config == config && old.versions == versions => return Ok(old),
             Some(old) => {
                 let begins = keeps_results(&config) && !keeps_results(&old.config);
                 let results_since_ms = begins.then_some(now_ms).or(old.results_since_ms);
-                GroupInfo { id: old.id, created_ms: old.created_ms, results_since_ms, config }
+                GroupInfo { results_since_ms, versions, config, ..*old }
             }
             None => {
                 validate::count("consumer groups", self.catalog.groups.read().len(), GROUPS_MAX)?;
@@ -213,6 +226,7 @@ impl Writer<'_> {
                     id: self.free_id()?,
                     created_ms: now_ms,
                     results_since_ms: None,
+                    versions,
                     config,
                 }
             }

@@ -29,6 +29,9 @@ pub(in crate::core) struct LeaseClock {
     anchor_ms: i64,
     /// The lease time at which the clock stops; `i64::MAX` until it is first wound.
     stops_ms: AtomicI64,
+    /// The lease times at which the latest standstill has stopped the clock, and has ended.
+    stopped_ms: AtomicI64,
+    resumed_ms: AtomicI64,
     /// The latest lease time at which the log is known to have been served, before this start.
     pub(in crate::core) served_ms: i64,
     /// The lease time at which the clock was last saved before this start, as at a clean stop.
@@ -68,6 +71,8 @@ impl LeaseClock {
             clock,
             anchor_ms,
             stops_ms,
+            stopped_ms: AtomicI64::new(i64::MIN),
+            resumed_ms: AtomicI64::new(i64::MIN),
             served_ms,
             saved_ms,
             behind_ms,
@@ -98,7 +103,18 @@ impl LeaseClock {
 
     /// Lets a clock that has stopped jump to the present.
     pub(in crate::core) fn catch_up(&self) {
-        self.stops_ms.fetch_max(self.elapsed().saturating_add(WOUND_MS), Ordering::Relaxed);
+        let (now, stops_ms) = (self.elapsed(), self.stops_ms.load(Ordering::SeqCst));
+        if now > stops_ms {
+            self.stopped_ms.store(stops_ms, Ordering::SeqCst);
+            self.resumed_ms.store(now, Ordering::SeqCst);
+        }
+        self.stops_ms.fetch_max(now.saturating_add(WOUND_MS), Ordering::SeqCst);
+    }
+
+    /// Returns the lease time that identifies the latest standstill, or `i64::MIN`.
+    pub(super) fn last_stop_ms(&self) -> i64 {
+        let stops_ms = self.stops_ms.load(Ordering::SeqCst);
+        if self.elapsed() > stops_ms { stops_ms } else { self.stopped_ms.load(Ordering::SeqCst) }
     }
 
     /// Adds the result of [`Self::row`] to a batch.
@@ -144,6 +160,14 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
 }
 
 impl State {
+    /// Returns whether a request may have waited in its socket while the broker stood still.
+    pub(crate) fn has_just_stood_still(&self) -> bool {
+        let clock = &self.lease_clock;
+        let now = clock.elapsed();
+        now > clock.stops_ms.load(Ordering::SeqCst)
+            || now < clock.resumed_ms.load(Ordering::SeqCst).saturating_add(WOUND_MS)
+    }
+
     /// Returns the amount to add to a lease time to get a date: the sum of the clock's steps.
     pub(crate) fn date_shift(&self) -> i64 {
         let shift = self.date().saturating_sub(self.lease_clock.elapsed());

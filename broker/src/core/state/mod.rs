@@ -3,7 +3,7 @@
 //! It may use only `ends`, `workers` and `ledger`. It stores no message, and changes no lease.
 //!
 //! - `catalog`, `attributes`, `validate`: the settings of topics and groups
-//! - `homes`: the brokers at which job queues live
+//! - `homes`, `exchanges`: the brokers at which job queues live, and news from the other brokers
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
@@ -24,6 +24,7 @@ pub(crate) mod candidates;
 pub mod catalog;
 pub(crate) mod create;
 pub(crate) mod drains;
+mod exchanges;
 mod exits;
 pub(crate) mod expired;
 pub(crate) mod fairness;
@@ -117,6 +118,7 @@ pub struct State {
     retry_backlog: AtomicU32,
     pub(super) workers: Arc<WorkerTable>,
     pub(super) drains: Drains,
+    pub(crate) exchanges: exchanges::Exchanges,
     pub(super) exits: exits::Exits,
     pub(super) pools: pools::Pools,
     pub(super) redrive_marks: RedriveMarks,
@@ -181,6 +183,7 @@ impl State {
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),
             limit_waiters: LimitWaiters::default(),
+            exchanges: exchanges::Exchanges::default(),
         })
     }
 

@@ -6,7 +6,7 @@
 //! - `place`: gives a queue its first home, another, or none
 //! - `agree`, `votes`: the majority that each such change needs, and its pure rules
 //! - `peer`: SHARE_HOMES, which brokers send to each other
-//! - `exchange`: tells a broker what it has missed
+//! - `exchange`: tells a broker the placements and settings that it has missed
 //! - `moves`: hands a queue over to its home
 
 mod agree;

@@ -1,4 +1,4 @@
-//! SHARE_HOMES: what brokers ask and tell each other about placements.
+//! SHARE_HOMES: what brokers ask and tell each other about placements and settings.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use waybill_protocol::internal::job_queue::{Definition, Placement};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody};
 
+use super::exchange::SharedSettings;
 use super::votes::{self, Vote};
 use super::{exchange, is_writable};
 use crate::Broker;
@@ -24,8 +25,14 @@ pub(super) enum PeerRequest {
     Accept { queue: String, proposal: Proposal },
     /// Agreed placements. With `is_whole`, the sender has just heard those of every broker.
     Learn { placements: BTreeMap<String, Placement>, is_whole: bool },
-    /// Returns all placements, unless they have this digest.
-    Compare { digest: u64 },
+    /// Settings of spread queues, of which the newer ones count.
+    Merge { settings: SharedSettings },
+    /// Returns all placements, and all settings with a version, unless they have these digests.
+    Compare {
+        digest: u64,
+        #[serde(default)]
+        settings_digest: u64,
+    },
     /// Creates a job queue that has this placement, and leaves one that exists as it is.
     Receive { placement: Placement, definition: Box<Definition> },
 }
@@ -35,6 +42,7 @@ pub(super) enum PeerRequest {
 pub(super) struct PeerAnswer {
     pub(super) vote: Option<Vote>,
     pub(super) placements: Option<BTreeMap<String, Placement>>,
+    pub(super) settings: Option<SharedSettings>,
     pub(super) is_informed: bool,
 }
 
@@ -74,7 +82,12 @@ pub(super) async fn answer_here(
                 homes.set_informed(core.state.store()).await?;
             }
         }
-        PeerRequest::Compare { digest } => {
+        PeerRequest::Merge { settings } => Box::pin(exchange::merge(broker, settings)).await,
+        PeerRequest::Compare { digest, settings_digest } => {
+            let settings = core.manage.shared_settings();
+            if exchange::settings_digest(&settings) != *settings_digest {
+                answer.settings = Some(settings);
+            }
             let own = homes.select(|_placement| true);
             if exchange::digest(&own) != *digest {
                 answer.placements = Some(own);

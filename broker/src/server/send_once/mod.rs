@@ -15,7 +15,9 @@ use waybill_protocol::deduplication::{
     Deduplication, REPEAT_INDEXES, REPEATS, Receipt, SENDER, UNCHECKED,
 };
 use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, Placement, is_queue_topic};
-use waybill_protocol::internal::repeats::{TaggedReceipt, TaggedReceipts};
+use waybill_protocol::internal::repeats::{
+    ALLOWS_UNCHECKED, NEEDS_CHECK, TaggedReceipt, TaggedReceipts,
+};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
@@ -188,10 +190,11 @@ pub(super) async fn send(
         key.take_if(|_| known.is_some());
     }
     let origin = KeyOrigin { sender: command.ext.get(SENDER), redriver: None };
-    let Firsts { mut claim, mut receipts, unchecked } =
+    let Firsts { mut claim, mut receipts, mut unchecked } =
         find_firsts(broker, &core, topic, (&keys, &ids_of(&send)), origin).await?;
     if let Some(by_id) = by_id {
-        if unchecked + by_id.unchecked > 0 {
+        unchecked = unchecked.max(by_id.unchecked);
+        if unchecked > 0 && command.ext.get(ALLOWS_UNCHECKED).is_none() {
             return Err(cannot_check("one does not answer; retry"));
         }
         claim.absorb(by_id.claim);
@@ -200,6 +203,11 @@ pub(super) async fn send(
     if unchecked > 0 {
         let new = keys.iter().zip(&receipts).filter(|(_, first)| first.is_none());
         stop::check_keys(broker, &topic.config.topic_name, new.map(|(key, _)| *key))?;
+        if command.ext.get(NEEDS_CHECK).is_some() {
+            let reason = "nothing was stored: a broker that may have a job with this unique key \
+                          does not answer; retry";
+            return Err(BrokerError::Busy(reason.into()));
+        }
     }
 
     // A batch may repeat itself. Only the messages that it stores take their ids and keys.

@@ -53,4 +53,10 @@ impl Routes {
     pub(crate) fn known_home(&self, queue: &str) -> Option<Arc<TopicRoute>> {
         self.inner.topics.peek(queue).filter(|route| route.home().is_some())
     }
+
+    /// Returns whether the cached route of a topic has no home, and may have several brokers.
+    pub(crate) fn is_spread(&self, topic: &str) -> bool {
+        let route = self.inner.topics.peek(topic).filter(|route| route.home().is_none());
+        route.is_some_and(|route| route.brokers.len() > 1 || route.is_partial)
+    }
 }

@@ -5,6 +5,7 @@
 
 use tokio::sync::oneshot;
 
+use super::RepeatCheck;
 use crate::backend::error::BackendError;
 use crate::backend::service::MessageService;
 use crate::backend::state::open_sends::SendBatch;
@@ -62,7 +63,7 @@ impl MessageService {
         };
         let result = tokio::select! {
             biased;
-            result = self.store(&request, false) => result,
+            result = self.store(&request, RepeatCheck::Usual) => result,
             () = abandoned => return,
         };
         match result {

@@ -3,6 +3,7 @@
 pub(crate) mod batches;
 mod deduplication;
 pub(crate) mod recall;
+mod repeat;
 pub(crate) mod transactions;
 
 use std::collections::HashSet;
@@ -13,6 +14,7 @@ use waybill_protocol::deduplication::UNCHECKED;
 use waybill_protocol::internal::consistent_hash::bucket_of;
 use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
 use waybill_protocol::internal::logs::NOT_SERVING;
+use waybill_protocol::internal::repeats::{ALLOWS_UNCHECKED, MAY_BE_ABANDONED, NEEDS_CHECK};
 use waybill_protocol::{
     deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
@@ -34,6 +36,19 @@ use crate::limits;
 /// the same queues whether a send or a route query creates it. Apache's proxy requests 4.
 const TEMPLATE: (&str, i32) = ("TBW102", 1_024);
 
+/// What the brokers must find out before they store a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RepeatCheck {
+    /// Whether one that responds has its key, if the topic has such a rule.
+    Usual,
+    /// Whether any has its key.
+    Key,
+    /// Whether any has its id or key.
+    Id,
+    /// Whether one that responds has its id.
+    IdIfPossible,
+}
+
 impl MessageService {
     /// Stores messages in their message group's queue, or else in the next queue in round-robin
     /// order.
@@ -46,18 +61,23 @@ impl MessageService {
     /// retryable error. After `Timeout` or `Unavailable` the messages may have been stored.
     pub async fn send(&self, request: SendRequest) -> Result<SendResult, BackendError> {
         // Boxed, because the futures of all callers would otherwise be copied at this size.
-        Box::pin(self.store(&request, false)).await
+        Box::pin(self.store(&request, RepeatCheck::Usual)).await
     }
 
-    /// With `is_once`, no message is stored whose id a broker knows, or may know.
+    /// Like [`Self::send`], with a choice of what counts as a repeat.
     pub(crate) async fn store(
         &self,
         request: &SendRequest,
-        is_once: bool,
+        check: RepeatCheck,
     ) -> Result<SendResult, BackendError> {
         let mut command = command(request)?;
         let mut route = self.route(&request.topic).await?;
-        if is_once {
+        match check {
+            RepeatCheck::Key => command.ext.set(NEEDS_CHECK, "true"),
+            RepeatCheck::IdIfPossible => command.ext.set(ALLOWS_UNCHECKED, "true"),
+            RepeatCheck::Usual | RepeatCheck::Id => {}
+        }
+        if matches!(check, RepeatCheck::Id | RepeatCheck::IdIfPossible) {
             // An older broker would ignore a field, but rejects a code.
             command.code = own::SEND_ONCE;
             if route.brokers.len() > 1 || route.is_partial {
@@ -110,8 +130,11 @@ impl MessageService {
         // Another broker is quicker than waiting for the next owner of a log, or for a slow disk.
         // But it may not recognise a repeat, so a message stays with a home that still answers.
         let is_held_up = |queue: &WriteQueue| {
-            self.inner.routes.is_vacant(&queue.broker_name)
-                || (home.is_none() && self.is_struggling(&queue.broker_name))
+            let broker = &queue.broker_name;
+            let can_change = home.is_none() && route.brokers.len() > 1;
+            self.inner.routes.is_vacant(broker)
+                || (home.is_none() && self.is_struggling(broker))
+                || (can_change && self.is_silent(broker))
         };
         // Those brokers get their turn in a second round.
         for step in 0..2 * queues.len() {
@@ -122,7 +145,15 @@ impl MessageService {
             if group.is_none() && step < queues.len() && is_held_up(queue) {
                 continue;
             }
-            match self.send_to(queue, request, command.clone()).await {
+            let mut first_try = command.clone();
+            if route.brokers.len() > 1 {
+                first_try.ext.set(MAY_BE_ABANDONED, "true");
+            }
+            let mut answer = self.send_to(queue, request, first_try).await;
+            if answer.as_ref().is_ok_and(|answer| answer.ext.get(MAY_BE_ABANDONED).is_some()) {
+                answer = Box::pin(self.send_to(queue, request, command.clone())).await;
+            }
+            match answer.and_then(|answer| outcome(&answer, queue, request)) {
                 // A message group cannot fail over: another queue would break its order.
                 Err(no_response) if no_response.not_sent && group.is_none() => {
                     passed_over.insert(&queue.broker_name);
@@ -133,7 +164,14 @@ impl MessageService {
                     passed_over.insert(&queue.broker_name);
                     failure = refusal;
                 }
-                answer => return answer?,
+                Err(no_response) => {
+                    // Any other send may have waited for the broker's question to a silent one.
+                    if route.brokers.len() > 1 && home.is_none() && command.code != own::SEND_ONCE {
+                        self.note_silence(&queue.broker_name);
+                    }
+                    return Err(no_response.error);
+                }
+                Ok(answer) => return answer,
             }
         }
         Err(failure)
@@ -144,20 +182,13 @@ impl MessageService {
         queue: &WriteQueue,
         request: &SendRequest,
         mut command: Command,
-    ) -> Result<Result<SendResult, BackendError>, NoResponse> {
+    ) -> Result<Command, NoResponse> {
         command.ext.set_number(QUEUE_ID, queue.queue_id);
         let (broker, topic, timeout) = (&*queue.broker_name, &*request.topic, request.timeout);
-        let answer = if command.body.len() > SMALL_BYTES {
-            Box::pin(self.call_with_large_body((broker, topic), command, timeout, timeout)).await?
+        if command.body.len() > SMALL_BYTES {
+            Box::pin(self.call_with_large_body((broker, topic), command, timeout, timeout)).await
         } else {
-            self.call(broker, topic, command, timeout).await?
-        };
-        match read_answer(&answer, queue, request) {
-            // A broker that has lost its log is passed over like one that is down.
-            Err(error) if answer.ext.get(NOT_SERVING).is_some() => {
-                Err(NoResponse { error, not_sent: true })
-            }
-            result => Ok(result),
+            self.call(broker, topic, command, timeout).await
         }
     }
 }
@@ -215,6 +246,20 @@ fn batch_body(messages: &[OutgoingMessage]) -> Result<Bytes, BackendError> {
         )));
     }
     Ok(body)
+}
+
+fn outcome(
+    answer: &Command,
+    queue: &WriteQueue,
+    request: &SendRequest,
+) -> Result<Result<SendResult, BackendError>, NoResponse> {
+    match read_answer(answer, queue, request) {
+        // A broker that has lost its log is passed over like one that is down.
+        Err(error) if answer.ext.get(NOT_SERVING).is_some() => {
+            Err(NoResponse { error, not_sent: true })
+        }
+        result => Ok(result),
+    }
 }
 
 fn read_answer(

@@ -334,10 +334,7 @@ async fn sends_skip_an_unreachable_broker_but_not_one_that_may_have_acted() {
     for _ in 0..8 {
         failures += usize::from(setup.service.send(send_request(1)).await.is_err());
     }
-    assert_eq!(
-        failures, 4,
-        "half of the queues are at the broken broker, and nothing is sent twice"
-    );
+    assert_eq!(failures, 1, "the send in doubt is not repeated, and later ones avoid its broker");
     assert_eq!(cut.count(request::SEND_MESSAGE_V2), 8);
 }
 

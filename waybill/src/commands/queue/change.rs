@@ -2,11 +2,11 @@
 
 use waybill_admin::{groups, queues};
 use waybill_protocol::internal::job_queue::{
-    BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings,
+    BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings, SettingsVersion,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
-use super::locate::{Holder, Survey, parts_of, warn_of_peers, whereabouts};
+use super::locate::{Holder, Survey, is_for_cluster, parts_of, warn_of_peers, whereabouts};
 use super::show::Queue;
 use super::{ChangeArgs, CreateArgs, missing};
 use crate::broker::Broker;
@@ -72,10 +72,13 @@ fn print(
 impl Change<'_> {
     pub(super) async fn run(
         self,
-        survey: Survey,
+        mut survey: Survey,
         name: &str,
         format: Format,
     ) -> Result<(), Failure> {
+        if !matches!(self, Self::Create(_)) {
+            survey.excuse_silent(format);
+        }
         let holders = survey.holders()?;
         let brokers = holders.len();
         let found = parts_of(&holders);
@@ -90,6 +93,8 @@ impl Change<'_> {
         let mut wanted = joined.clone().completed(name, stated).map_err(Failure::usage)?;
         self.apply(&mut wanted.group)?;
         warn_of_peers(&found, format);
+        let next = joined.next_version(waybill_ops::clock::now_ms());
+        let version = if is_for_cluster() { Some(next) } else { None };
         let mut has_changed = false;
         for (done, Holder { broker, parts }) in holders.into_iter().enumerate() {
             // A broker that the queue is leaving may have handed its part over already.
@@ -98,7 +103,7 @@ impl Change<'_> {
             {
                 continue;
             }
-            let put = self.put(&broker, parts, &wanted).await;
+            let put = self.put(&broker, parts, &wanted, version).await;
             has_changed |= put.map_err(|failure| partly(failure, done, brokers))?;
         }
         let result = match (self, has_changed) {
@@ -147,6 +152,7 @@ impl Change<'_> {
         broker: &Broker,
         mut parts: Parts,
         model: &Definition,
+        version: Option<SettingsVersion>,
     ) -> Result<bool, Failure> {
         let is_partial = parts.definition().is_none();
         if is_partial {
@@ -157,7 +163,7 @@ impl Change<'_> {
         let mut wanted = existing.clone();
         self.apply(&mut wanted)?;
         if wanted != existing {
-            broker.ask(groups::put(Some(&existing), &wanted)).await?;
+            broker.ask(groups::put_shared(Some(&existing), &wanted, version)).await?;
         }
         // A script that states the same settings again is told that nothing has changed.
         if matches!(self, Self::Create(_)) || self.code_may_change().is_none() {

@@ -61,6 +61,18 @@ impl Survey {
         first.ok_or_else(|| self.failure.clone().unwrap_or(Failure::failed("there is no broker")))
     }
 
+    /// Lets a change of settings go ahead without the silent brokers, if the others pass it on.
+    pub(super) fn excuse_silent(&mut self, format: Format) {
+        if self.joined.pass_settings_on()
+            && is_for_cluster()
+            && let Some(failure) = self.failure.take_if(|failure| !failure.is_refusal())
+        {
+            let reason = failure.message();
+            let text = format!("warning: a broker gets this change when it is back: {reason}");
+            output::progress(format, &text);
+        }
+    }
+
     /// Returns the queue's brokers, so that a command changes none unless all of them respond.
     ///
     /// # Errors
@@ -102,12 +114,14 @@ pub(super) fn whereabouts(joined: &Parts, brokers: usize) -> String {
     }
 }
 
+/// Returns whether the command addresses a whole cluster, even if that has a single broker.
+pub(super) fn is_for_cluster() -> bool {
+    !crate::profile::members().is_empty()
+}
+
 /// Warns of a change that reaches one broker, while the others of its cluster go on as before.
 pub(super) fn warn_of_peers(all: &[Parts], format: Format) {
-    // With `--cluster`, a single broker is the whole cluster.
-    if crate::profile::members().is_empty()
-        && all.iter().any(|parts| parts.has_peers && parts.home().is_none())
-    {
+    if !is_for_cluster() && all.iter().any(|parts| parts.has_peers && parts.home().is_none()) {
         output::progress(
             format,
             "warning: this changes only one broker of a cluster; --cluster reaches all of them",

@@ -133,7 +133,15 @@ impl Poll for PopPoll<'_> {
 
     async fn attempt(&mut self, scan: Scan) -> Result<Attempt<Pick>, BrokerError> {
         let Self { receiver, pop, mode, .. } = *self;
-        if scan.attempts == 0 && !self.refresh().await? {
+        let is_behind = receiver.state.may_have_missed_settings(&pop.group);
+        if is_behind {
+            // The settings that this poll has seen may be outdated.
+            self.resolved = None;
+            if !Box::pin(receiver.state.await_exchange()).await {
+                return Ok(self.stand_aside(BACKOFF_RECHECK_MS));
+            }
+        }
+        if (scan.attempts == 0 || is_behind) && !self.refresh().await? {
             return Ok(Attempt::Closed);
         }
         let Some(resolved) = &self.resolved else {

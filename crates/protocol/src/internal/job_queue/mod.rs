@@ -4,6 +4,7 @@ mod by_code;
 mod own_settings;
 mod placement;
 mod settings;
+mod versions;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
 pub use self::own_settings::OwnSettings;
 pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
+pub use self::versions::{SettingsVersion, VersionedSettings, Versions};
 use crate::deduplication::{self, DedupBy};
 use crate::group_settings::{
     Attributes, FAIRNESS_KEY, KEEP_FAILED, ON_EXPIRY, RESULTS, SLOTS, TOPICS,
@@ -216,25 +218,52 @@ pub struct Parts {
     /// Where the queue lives, if that was ever decided.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
+    /// The latest change of the settings, unless the broker is too old to merge them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings_version: Option<SettingsVersion>,
 }
 
 impl JsonBody for QueueRequest {}
 impl JsonBody for Parts {}
 
 impl Parts {
-    /// Joins the parts of several brokers. Where they differ, the first counts.
+    /// Joins the parts of several brokers. Where they differ, the first counts, but a spread queue
+    /// has the settings of the first with the latest change.
     #[must_use]
     pub fn join(all: &[Self]) -> Self {
+        let placement = Placement::newest(all.iter().filter_map(|parts| parts.placement.clone()));
+        let is_spread = placement.as_ref().is_none_or(|placement| placement.home.is_none());
+        let latest = all.iter().filter_map(|parts| parts.settings_version).max();
+        let all_merge = all.iter().all(|parts| parts.settings_version.is_some());
+        let is_changed = is_spread && latest > Some(SettingsVersion::default());
+        let current = all.iter().filter(|parts| is_changed && parts.settings_version == latest);
         Self {
             topic: all.iter().find_map(|it| it.topic.clone()),
-            group: all.iter().find_map(|it| it.group.clone()),
+            group: current.chain(all).find_map(|it| it.group.clone()),
             may_create: all.iter().all(|it| it.may_create),
             has_peers: all.iter().all(|it| it.has_peers),
             takes_settings: all.iter().all(|parts| parts.takes_settings),
             broker: String::new(),
             gives_homes: all.iter().any(|parts| parts.gives_homes),
-            placement: Placement::newest(all.iter().filter_map(|parts| parts.placement.clone())),
+            placement,
+            settings_version: if all_merge { latest } else { None },
         }
+    }
+
+    /// Returns whether these brokers pass a change of the settings on to those that are away.
+    #[must_use]
+    pub fn pass_settings_on(&self) -> bool {
+        self.has_peers
+            && self.settings_version.is_some()
+            && self.home().is_none()
+            && self.topic.is_some()
+            && self.group.is_some()
+    }
+
+    /// Returns the version for a change of the settings at all brokers.
+    #[must_use]
+    pub fn next_version(&self, now_ms: i64) -> SettingsVersion {
+        self.settings_version.unwrap_or_default().next(now_ms)
     }
 
     /// Returns whether there is a topic or a group.

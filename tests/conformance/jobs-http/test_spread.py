@@ -1,0 +1,129 @@
+"""A job queue that is spread over three brokers on volumes, while one of them is away."""
+
+import contextlib
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from caller import Caller, codes
+from harness.command import WAYBILL, attempt
+from harness.waiting import until
+from test_homes import Homes
+from test_queues import FIRST_USE, JobQueue, command, put, repeats
+
+LIBRARY: dict[str, Any] = {"waybill-queue": "true"}
+
+
+@pytest.fixture
+def cluster(stack: contextlib.ExitStack, folder: Path) -> Homes:
+    return Homes(stack, folder, **FIRST_USE)
+
+
+@contextlib.contextmanager
+def frozen(broker: Caller) -> Iterator[None]:
+    broker.server.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        broker.server.process.send_signal(signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def killed(broker: Caller) -> Iterator[None]:
+    broker.server.kill()
+    yield
+    broker.server.start()
+
+
+def send_as_library(queue: JobQueue, *jobs: dict[str, str]) -> Any:
+    body = {"messages": [{"body": "x", **job} for job in jobs]}
+    return queue.sidecar.call(f"{queue.messages}/batch", body, **LIBRARY)["results"]
+
+
+def fill(queue: JobQueue) -> None:
+    """Gives every broker jobs: the sidecar takes their ten message queues in turn."""
+    for _ in range(30):
+        queue.send()
+
+
+def settings_at(broker: Caller) -> tuple[bool, int, int | None]:
+    (queue,) = command(broker, "queue list")
+    return queue["paused"], queue["settings"]["retries"], queue["settings"].get("concurrencyLimit")
+
+
+def test_plain_sends_pass_a_frozen_broker_and_are_stored_once(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q")
+    send_as_library(queue, {"messageId": "first"})
+    with frozen(cluster.brokers[1]):
+        names = [f"job-{number}" for number in range(30)]
+        results = [send_as_library(queue, {"messageId": name})[0] for name in names]
+    assert repeats(results) == [None] * 30
+    assert any(result.get("unchecked") for result in results)
+    queue.sidecar = cluster.add_sidecar()
+    until("every broker counts", lambda: "unavailable" not in queue.sidecar.call("queues/q"))
+    assert queue.counts() == {"waiting": 31}
+
+
+def test_a_unique_key_is_not_doubled(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q")
+    keyed = [{"uniqueKey": f"key-{number}"} for number in range(30)]
+    first = [send_as_library(queue, job)[0]["messageId"] for job in keyed]
+    with killed(cluster.brokers[2]):
+        again = [send_as_library(queue, job, {}) for job in keyed]
+        assert {codes(pair)[0] for pair in again} == {"OK", "TOO_MANY_REQUESTS"}
+        for name, (unique, plain) in zip(first, again, strict=True):
+            assert unique.get("messageId", name) == name
+            assert "error" not in plain
+        assert queue.sidecar.call(queue.messages, {"body": "x", "uniqueKey": "new"})["unchecked"]
+    for name, job in zip(first, keyed, strict=True):
+        found = until("an answer", lambda job=job: send_as_library(queue, job)[0].get("messageId"))
+        assert found == name
+
+
+@pytest.mark.parametrize("away", [killed, frozen])
+def test_a_returning_broker_learns_of_a_pause_first(cluster: Homes, away: Any) -> None:
+    queue = JobQueue(cluster, "q")
+    fill(queue)
+    first, _, last = cluster.brokers
+    beside = cluster.add_sidecar(namesrvAddr=last.address)
+    with away(last):
+        done = attempt(WAYBILL, "queue", "pause", "q", "--cluster", first.address)
+        assert (done.returncode, "when it is back" in done.stderr) == (0, True), done.stderr
+        put(queue.sidecar, "q", method="PATCH", concurrencyLimit=40)
+    assert beside.call(f"{queue.group}/receive", {"waitMs": 1000})["messages"] == []
+    until("it has both changes", lambda: settings_at(last) == (True, 5, 40))
+    assert queue.counts().keys() == {"waiting"}
+    cluster.run("queue resume q")
+    until("a job", lambda: beside.call(f"{queue.group}/receive", {"waitMs": 1000})["messages"])
+
+
+def test_changes_in_different_outages_merge(cluster: Homes) -> None:
+    """A change that names one broker stays there."""
+    JobQueue(cluster, "q")
+    first, second, last = cluster.brokers
+    command(second, "queue update q --concurrency-limit 3")
+    last.server.kill()
+    cluster.run("queue update q --retries 1")
+    first.server.kill()
+    with killed(second):
+        last.server.start()
+        cluster.run("queue pause q")
+    first.server.start()
+    merged = [(True, 1, None), (True, 1, 3), (True, 1, None)]
+    until("they agree", lambda: [settings_at(broker) for broker in cluster.brokers] == merged)
+
+
+def test_a_job_that_ends_frees_its_place_on_a_lost_broker(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q", concurrencyLimit=1)
+    fill(queue)
+    (job,) = queue.receive(invisibleMs=600_000, waitMs=20_000)
+    assert queue.receive(waitMs=500) == []
+    cluster.broker(queue.status(job["messageId"])["broker"]).server.kill()
+    assert queue.receive(waitMs=1000) == []
+    queue.report("ack", job, 503)
+    worker, queue.sidecar = queue.sidecar, cluster.add_sidecar()
+    assert len(queue.receive(invisibleMs=600_000, waitMs=20_000)) == 1
+    worker.call(f"leases/{job['receiptHandle']}/ack", {}, 503)
+    assert queue.receive(waitMs=1000) == []
