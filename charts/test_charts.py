@@ -132,10 +132,10 @@ class Rights(unittest.TestCase):
         self.assertEqual(may - named, set(), "nothing in operator/src speaks of these")
 
     def test_no_resource_is_changed_that_nobody_changes(self):
-        # Finalizers are set on what stands for something on brokers (reconcile/finalizer.rs); of the others only the status is written.
+        # Finalizers are set on what stands for something on brokers (reconcile/finalizer.rs), and teams get Users; of the others only the status is written.
         changed = {resource for (group, resource), verbs in rules().items()
                    if group == "waybill.dev" and "/" not in resource and verbs & {"patch", "update", "create", "delete"}}
-        self.assertEqual(changed, {"topics", "consumergroups", "jobqueues"})
+        self.assertEqual(changed, {"topics", "consumergroups", "jobqueues", "users"})
 
     def test_no_wildcards(self):
         for (group, resource), verbs in rules().items():
@@ -206,7 +206,7 @@ class Metrics(unittest.TestCase):
 class Examples(unittest.TestCase):
     def test_fields_are_those_of_the_definitions(self):
         known, kinds = definitions(), set()
-        for path in sorted(EXAMPLES.glob("*.yaml")):
+        for path in sorted([*EXAMPLES.glob("*.yaml"), *EXAMPLES.glob("postgres/*.yaml")]):
             for document in documents(path):
                 if document["apiVersion"].startswith("waybill.dev/"):
                     kinds.add(document["kind"])

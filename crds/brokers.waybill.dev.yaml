@@ -560,6 +560,13 @@ spec:
                           minLength: 1
                           pattern: "^[0-9]+(Mi|Gi|Ti|M|G|T)$"
                           type: string
+                        databaseSize:
+                          description: "The disk space that PostgreSQL has for these brokers and its WAL, at least 10Gi. The\noperator derives logBytesMax and postgresBytesMax from it, unless they are set."
+                          maxLength: 32
+                          minLength: 1
+                          nullable: true
+                          pattern: "^[0-9]+(Mi|Gi|Ti|M|G|T)$"
+                          type: string
                         endpoint:
                           description: "The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one."
                           maxLength: 512
@@ -729,6 +736,17 @@ spec:
                       rule: >-
                         has(self.className) == has(oldSelf.className) && (!has(self.className) ||
                         self.className == oldSelf.className)
+                teamNamespaces:
+                  description: |-
+                    Other namespaces that may declare JobQueues on these brokers. Each gets a User for all names
+                    that begin with the namespace and `%`. Needs accessControl here and in the Proxies.
+                  items:
+                    maxLength: 63
+                    minLength: 1
+                    pattern: "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"
+                    type: string
+                  maxItems: 256
+                  type: array
                 tls:
                   description: "TLS for the brokers' remoting port. If absent, a new Broker gets a certificate from the\noperator and also accepts plain text, and a Broker that runs without one stays so."
                   nullable: true

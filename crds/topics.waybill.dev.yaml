@@ -52,10 +52,17 @@ spec:
                   description: The Broker that this resource is applied to. Cannot be changed.
                   properties:
                     name:
-                      description: The name of a Broker in the same namespace.
+                      description: The name of the Broker.
                       maxLength: 40
                       minLength: 1
                       pattern: "^[a-z]([a-z0-9-]*[a-z0-9])?$"
+                      type: string
+                    namespace:
+                      description: "Its namespace, by default that of this resource. A Broker elsewhere must have this\nresource's namespace in spec.teamNamespaces, and all names on its brokers begin with that\nnamespace and `%`."
+                      maxLength: 63
+                      minLength: 1
+                      nullable: true
+                      pattern: "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"
                       type: string
                   required:
                     - name

@@ -107,6 +107,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - waybill.dev
+  resources:
+  - users
+  verbs:
+  - create
+  - patch
+  - delete
+- apiGroups:
   - apps
   resources:
   - statefulsets

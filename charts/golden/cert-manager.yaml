@@ -83,6 +83,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - waybill.dev
+  resources:
+  - users
+  verbs:
+  - create
+  - patch
+  - delete
+- apiGroups:
   - apps
   resources:
   - statefulsets
@@ -846,6 +854,8 @@ spec:
   matchConditions:
   - name: sidecar-is-not-optional
     expression: object.metadata.?annotations[?'waybill.dev/sidecar'].orValue('') != 'optional'
+  - name: not-given-a-shared-proxy
+    expression: '!object.metadata.?annotations[?''waybill.dev/shared-proxy''].hasValue()'
   - name: not-a-static-pod
     expression: '!object.metadata.?annotations[?''kubernetes.io/config.mirror''].hasValue()'
   validations:
@@ -893,6 +903,8 @@ spec:
   matchConditions:
   - name: sidecar-is-not-optional
     expression: object.metadata.?annotations[?'waybill.dev/sidecar'].orValue('') != 'optional'
+  - name: not-given-a-shared-proxy
+    expression: '!object.metadata.?annotations[?''waybill.dev/shared-proxy''].hasValue()'
   - name: not-a-static-pod
     expression: '!object.metadata.?annotations[?''kubernetes.io/config.mirror''].hasValue()'
   validations:

@@ -512,6 +512,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - waybill.dev
+  resources:
+  - users
+  verbs:
+  - create
+  - patch
+  - delete
+- apiGroups:
   - apps
   resources:
   - statefulsets
@@ -727,6 +735,14 @@ rules:
   - consumergroups
   verbs:
   - create
+- apiGroups:
+  - waybill.dev
+  resources:
+  - users
+  verbs:
+  - create
+  - patch
+  - delete
 - apiGroups:
   - apps
   resources:

@@ -77,6 +77,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - waybill.dev
+  resources:
+  - users
+  verbs:
+  - create
+  - patch
+  - delete
+- apiGroups:
   - apps
   resources:
   - statefulsets

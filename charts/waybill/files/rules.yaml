@@ -15,6 +15,10 @@
 - apiGroups: [waybill.dev]
   resources: [topics, consumergroups]
   verbs: [create]
+# The User of each namespace in a Broker's teamNamespaces.
+- apiGroups: [waybill.dev]
+  resources: [users]
+  verbs: [create, patch, delete]
 # The objects of Brokers and Proxies. Kubernetes garbage-collects them, so the operator deletes only
 # optional parts that are no longer wanted, and a StatefulSet that gains or loses its claims.
 - apiGroups: [apps]

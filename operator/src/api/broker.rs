@@ -67,6 +67,14 @@ pub struct BrokerSpec {
         inner(length(min = 1, max = 63), regex(pattern = r"^(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$"))
     )]
     pub allowed_namespaces: Option<Vec<String>>,
+    /// Other namespaces that may declare JobQueues on these brokers. Each gets a User for all names
+    /// that begin with the namespace and `%`. Needs accessControl here and in the Proxies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 256),
+        inner(length(min = 1, max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))
+    )]
+    pub team_namespaces: Vec<String>,
     /// Broker image. Defaults to the operator's --broker-image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
@@ -268,6 +276,13 @@ impl Broker {
             }
             _ => Some(&[]),
         }
+    }
+
+    /// Returns whether `namespace` is another one that may declare resources on these brokers.
+    #[must_use]
+    pub fn has_team(&self, namespace: &str) -> bool {
+        self.metadata.namespace.as_deref() != Some(namespace)
+            && self.spec.team_namespaces.iter().any(|team| team == namespace)
     }
 
     /// Returns `spec.tls`, unless it turns TLS off.

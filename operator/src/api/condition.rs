@@ -92,7 +92,7 @@ pub enum Reason {
     BackupFailed,
     /// Volumes of brokers that no longer run still hold messages.
     UndrainedVolumes,
-    /// A Broker does not admit the namespace of this Proxy.
+    /// A Broker does not admit the namespace of this resource.
     NotAdmitted,
     /// A field of the spec cannot take effect.
     SettingIneffective,

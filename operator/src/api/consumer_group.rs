@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::group_settings as settings;
 use waybill_protocol::internal::unfinished::MAX_JOBS;
 
-use super::{AppliedStatus, BrokerRef, Condition, HasConditions, PoolStatus, Workload};
+use super::{AppliedBrokerRef, AppliedStatus, Condition, HasConditions, PoolStatus, Workload};
 
 /// A consumer group on every broker of the referenced Broker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -45,7 +45,7 @@ use super::{AppliedStatus, BrokerRef, Condition, HasConditions, PoolStatus, Work
 pub struct ConsumerGroupSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another ConsumerGroup"))]
-    pub broker_ref: BrokerRef,
+    pub broker_ref: AppliedBrokerRef,
     /// The group's name on the brokers. Defaults to the resource name. Letters, digits, `_`, `-`,
     /// `%` and `|`. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
 //! JobQueue: a job queue on the brokers of a Broker, and its workers.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::{CustomResource, KubeSchema};
+use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::group_settings as settings;
@@ -9,7 +9,8 @@ use waybill_protocol::internal::unfinished::MAX_JOBS;
 
 use super::consumer_group::rate_schema;
 use super::{
-    BrokerRef, Condition, Duration, GroupDeletionPolicy, GroupWarning, HasConditions, Workload,
+    AppliedBrokerRef, Condition, Duration, GroupDeletionPolicy, GroupWarning, HasConditions,
+    Workload,
 };
 
 /// A job queue on one or all brokers of the referenced Broker, and its workers.
@@ -51,7 +52,7 @@ use super::{
 pub struct JobQueueSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another JobQueue"))]
-    pub broker_ref: BrokerRef,
+    pub broker_ref: AppliedBrokerRef,
     /// The name that senders and workers use. Defaults to the resource name. Letters, digits, `_`
     /// and `-`, after an optional `namespace%`. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -180,6 +181,18 @@ pub struct JobQueueStatus {
     /// Ready, Progressing and Degraded; with a Deployment of workers, also WorkersAvailable.
     #[schemars(schema_with = "super::schema::conditions")]
     pub conditions: Vec<Condition>,
+}
+
+impl JobQueue {
+    /// Returns the name on the brokers. On a Broker elsewhere, it begins with the own namespace.
+    #[must_use]
+    pub fn name_on_brokers(&self) -> String {
+        let name = self.spec.queue_name.clone().unwrap_or_else(|| self.name_any());
+        match self.spec.broker_ref.team(self) {
+            Some(team) => format!("{team}%{name}"),
+            None => name,
+        }
+    }
 }
 
 impl HasConditions for JobQueue {

@@ -24,7 +24,7 @@ mod workload;
 
 use kube::api::PatchParams;
 
-pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
+pub use applied::{AppliedBrokerRef, AppliedStatus, BrokerRef, DeletionPolicy};
 pub use backup_store::BackupStore;
 pub use broker::{
     AccessMode, Backup, Broker, BrokerAccessControl, BrokerPod, BrokerSpec, BrokerStatus,

@@ -48,6 +48,11 @@ pub struct ObjectStore {
     /// What protects a commit of PostgreSQL. Defaults to Standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// The disk space that PostgreSQL has for these brokers and its WAL, at least 10Gi. The
+    /// operator derives logBytesMax and postgresBytesMax from it, unless they are set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(Mi|Gi|Ti|M|G|T)$"))]
+    pub database_size: Option<String>,
     /// Disk space on the node for the cached messages of each hosted log (cacheBytesMax).
     #[serde(default = "cache_size")]
     #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(Mi|Gi|Ti|M|G|T)$"))]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    BrokerRef, Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources,
+    Broker, BrokerRef, Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources,
 };
 
 /// Sidecars shared by clients, and the template for sidecars injected into pods.
@@ -128,6 +128,14 @@ impl Proxy {
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
         self.spec.access_control.authentication
+    }
+
+    /// Returns whether it refers to this Broker of its namespace, and runs proxies for it.
+    #[must_use]
+    pub fn serves(&self, broker: &Broker) -> bool {
+        let name = self.spec.broker_ref.as_ref().map(|reference| &reference.name);
+        name == broker.metadata.name.as_ref()
+            && (self.spec.replicas > 0 || self.spec.autoscaling.is_some())
     }
 
     /// Returns the proxies' port for remoting clients, if they have a fixed one.

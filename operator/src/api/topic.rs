@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::internal::unfinished::MAX_JOBS;
 use waybill_protocol::topic;
 
-use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
+use super::{AppliedBrokerRef, AppliedStatus, Condition, DeletionPolicy, HasConditions};
 
 /// A topic on every broker of the referenced Broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -39,7 +39,7 @@ use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
 pub struct TopicSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another Topic"))]
-    pub broker_ref: BrokerRef,
+    pub broker_ref: AppliedBrokerRef,
     /// The topic's name on the brokers. Defaults to the resource name. Letters, digits, `_`, `-`,
     /// `%` and `|`. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

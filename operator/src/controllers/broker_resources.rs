@@ -14,6 +14,7 @@ use super::resync::resync;
 use super::triggers::by_resource;
 use super::watch::{controller_of_many, log_watch_errors};
 use crate::api::Broker;
+use crate::reconcile::teams::broker_key;
 use crate::reconcile::{BrokerResource, Context, KindContext, on_api_error, reconcile};
 use crate::scope::Scope;
 
@@ -60,7 +61,6 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
 }
 
 fn dependents<K: BrokerResource>(known: &Store<K>, broker: &Broker) -> Vec<ObjectRef<K>> {
-    select(known, |object| {
-        object.namespace() == broker.namespace() && object.broker_ref().name == broker.name_any()
-    })
+    let key = (broker.namespace().unwrap_or_default(), broker.name_any());
+    select(known, |object| broker_key(object) == key)
 }

@@ -12,10 +12,12 @@ use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 
 use crate::api::{FINALIZER, Reason};
+use crate::names;
+use crate::reconcile::teams::broker_key;
 use crate::reconcile::{BrokerResource, requests_pause};
 
 /// A Broker's namespace and name, and whether the waiting resources are being deleted.
-type WaitKey = (Option<String>, String, bool);
+type WaitKey = ((String, String), bool);
 /// A probe's name, and the number of brokers that it has reached.
 type ProbeState = (String, i32);
 
@@ -39,11 +41,11 @@ fn select_due<K: BrokerResource>(
     let mut waiting: BTreeMap<WaitKey, Vec<&K>> = BTreeMap::new();
     for object in all.iter().map(Arc::as_ref).filter(|object| waits_for_broker(*object)) {
         let deleting = object.meta().deletion_timestamp.is_some();
-        let key = (object.namespace(), object.broker_ref().name.clone(), deleting);
+        let key = (broker_key(object), deleting);
         waiting.entry(key).or_default().push(object);
     }
     let progress =
-        |object: &K| (object.name_any(), object.status().map_or(0, |it| it.applied_brokers));
+        |object: &K| (names::key(object), object.status().map_or(0, |it| it.applied_brokers));
     let (before, mut due) = (std::mem::take(probes), Vec::new());
     for (key, objects) in waiting {
         let last = before.get(&key);

@@ -271,6 +271,11 @@ fn with_object_store(
     if observed.storage.relocated {
         all.entry("postgresLogsExist".to_owned()).or_insert(json!(true));
     }
+    let segment = all.get("mappedFileSizeCommitLog").and_then(Value::as_i64);
+    let log_bytes_min = segment.unwrap_or(SEGMENT_BYTES).saturating_mul(4);
+    // A draining broker still has its log.
+    let logs = broker.spec.replicas.max(observed.pods);
+    super::database_limits::add_keys(&mut all, objects, logs, log_bytes_min)?;
     object_store::add_keys(&mut all, broker, objects, peers)?;
     Ok(all)
 }

@@ -21,7 +21,7 @@ pub(crate) const COMPONENT: &str = "job-queue";
 /// A message for the user if the spec is invalid.
 pub(crate) fn parts(queue: &JobQueue) -> Result<[Object; 2], String> {
     let (resource, spec) = (queue.name_any(), &queue.spec);
-    let name = spec.queue_name.as_ref().unwrap_or(&resource);
+    let name = &queue.name_on_brokers();
     check_name(name)?;
     let definition = Definition::new(name, &settings(spec)?)?;
     let own = [group_spec(&definition.group, queue), topic_spec(&definition.topic)];

@@ -5,6 +5,7 @@ use waybill_protocol::names::{validate_group, validate_topic};
 
 use super::injectable::{CONCURRENCY, has};
 use super::injected::probe_command;
+use super::teams::SHARED_PROXY;
 use super::{ENDPOINTS, Images, Ports, SIDECAR, Sidecar, worker_pod};
 use crate::api::QUEUE_LABEL;
 use crate::names::is_object_name;
@@ -105,7 +106,9 @@ pub(crate) fn worker(
         return Err(format!("{PREFIX}{unknown:.40} is unknown: use {}", SETTINGS.join(", ")));
     }
     let (containers, init) = (&pod["spec"]["containers"], &pod["spec"]["initContainers"]);
-    if has(init, WORKER) || (has(containers, WORKER) && !has(init, SIDECAR)) {
+    let is_reviewed =
+        has(init, SIDECAR) || pod["metadata"]["annotations"][SHARED_PROXY].is_string();
+    if has(init, WORKER) || (has(containers, WORKER) && !is_reviewed) {
         return Err(format!("one of its containers is called {WORKER}"));
     }
     if has(containers, WORKER) {

@@ -18,12 +18,13 @@ use waybill_protocol::internal::job_queue::Placement;
 use super::broker::hosted_logs;
 use super::pause::is_paused;
 use super::status::{self, Outcome};
+use super::teams::{self, broker_key};
 use super::{ApiError, Context, KindContext, broker_tls, finalizer};
 use crate::admin::{
     AdminError, ApplyOutcome, BrokerConnector, Change, Connection, DeleteOutcome, Site,
 };
 use crate::api::{
-    AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, HasConditions, Reason,
+    AppliedBrokerRef, AppliedStatus, ConditionStatus, DeletionPolicy, HasConditions, Reason,
 };
 use crate::names::key;
 
@@ -52,9 +53,13 @@ pub trait BrokerResource:
     const NOUN: &'static str;
 
     /// A reference to a Broker.
-    fn broker_ref(&self) -> &BrokerRef;
+    fn broker_ref(&self) -> &AppliedBrokerRef;
     /// Returns the name of the topic or group on the brokers.
     fn name_on_brokers(&self) -> &str;
+    /// Returns the further topics that the spec names.
+    fn other_names(&self) -> impl Iterator<Item = &str> {
+        std::iter::empty()
+    }
     /// Returns the last reported status.
     fn status(&self) -> Option<&AppliedStatus>;
     /// Returns the full status with `applied` filled in, unless it equals the reported one.
@@ -171,6 +176,9 @@ async fn converge<K: BrokerResource>(
     object: &K,
     kind: &KindContext<K>,
 ) -> Result<ResourceOutcome, ApiError> {
+    if let Some(message) = teams::refusal(object, kind).await? {
+        return Ok(ResourceOutcome::blocked(Reason::NotAdmitted, message));
+    }
     let settings = match object.settings() {
         Ok(settings) => settings,
         Err(reason) => return Ok(ResourceOutcome::blocked(Reason::InvalidSpec, reason)),
@@ -301,17 +309,21 @@ fn summary(all: &[String]) -> String {
 /// Returns the other resources with the same name on the same brokers.
 fn duplicates<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Vec<Arc<K>> {
     let same = |other: &Arc<K>| {
+        let is_near = other.meta().namespace == object.meta().namespace;
         other.name_on_brokers() == object.name_on_brokers()
-            && other.meta().namespace == object.meta().namespace
-            && other.broker_ref() == object.broker_ref()
-            && other.meta().name != object.meta().name
+            && broker_key(&**other) == broker_key(object)
+            && if is_near {
+                other.meta().name != object.meta().name
+            } else {
+                teams::is_admitted(&**other)
+            }
     };
     kind.known.state().into_iter().filter(same).collect()
 }
 
 /// Returns the name of the oldest duplicate, if it is older than `object`.
 fn owner<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
-    let age = |object: &K| (object.creation_timestamp(), object.name_any());
+    let age = |object: &K| (object.creation_timestamp(), key(object));
     let oldest = duplicates(object, kind).into_iter().min_by_key(|other| age(other))?;
     (age(&oldest) < age(object)).then(|| oldest.name_any())
 }
@@ -339,8 +351,8 @@ pub(super) async fn brokers<K: BrokerResource>(
     object: &K,
     KindContext { context, brokers, .. }: &KindContext<K>,
 ) -> Result<Option<BrokerTargets>, ApiError> {
-    let namespace = object.namespace().unwrap_or_default();
-    let broker = brokers.get(context, &namespace, &object.broker_ref().name).await?;
+    let reference = object.broker_ref();
+    let broker = brokers.get(context, reference.home(object), &reference.name).await?;
     let Some(broker) = broker else { return Ok(None) };
     let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
     let numbers = 0..broker.spec.replicas.max(existing);
@@ -491,7 +503,8 @@ async fn deletion<K: BrokerResource>(
     let policy = object.deletion_policy();
     // Never delete a topic or group that another resource owns or that was never applied.
     let Ok(settings) = &object.settings() else { return Ok(Deletion::Nothing) };
-    if policy == DeletionPolicy::Retain || owner(object, kind).is_some() {
+    let is_refused = teams::refusal(object, kind).await?.is_some();
+    if is_refused || policy == DeletionPolicy::Retain || owner(object, kind).is_some() {
         return Ok(Deletion::Nothing);
     }
     if let Some(successor) = successor(object, kind) {

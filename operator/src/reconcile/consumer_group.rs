@@ -17,7 +17,7 @@ use super::workloads::run_workloads;
 use super::{BrokerResource, KindContext, group_leases};
 use crate::admin::{AdminError, ApplyOutcome, Connection, DeleteOutcome, GroupSettings};
 use crate::api::{
-    AppliedStatus, BrokerRef, ConsumerGroup, ConsumerGroupSpec, DeletionPolicy,
+    AppliedBrokerRef, AppliedStatus, ConsumerGroup, ConsumerGroupSpec, DeletionPolicy,
     GroupDeletionPolicy, GroupStatus, Retry,
 };
 
@@ -26,12 +26,17 @@ impl BrokerResource for ConsumerGroup {
     type Status = GroupStatus;
     const NOUN: &'static str = "consumer group";
 
-    fn broker_ref(&self) -> &BrokerRef {
+    fn broker_ref(&self) -> &AppliedBrokerRef {
         &self.spec.broker_ref
     }
 
     fn name_on_brokers(&self) -> &str {
         self.spec.group_name.as_ref().or(self.metadata.name.as_ref()).map_or("", String::as_str)
+    }
+
+    fn other_names(&self) -> impl Iterator<Item = &str> {
+        let parent = self.spec.lite.as_ref().and_then(|lite| lite.topic.as_ref());
+        self.spec.topics.iter().chain(parent).map(String::as_str)
     }
 
     fn status(&self) -> Option<&AppliedStatus> {

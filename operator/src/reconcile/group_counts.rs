@@ -17,6 +17,7 @@ use waybill_protocol::blocked::Backlog;
 
 use super::broker_resource::{BrokerResource, BrokerTargets, brokers, for_each_broker};
 use super::group_leases::ProxySettings;
+use super::teams::{broker_key, is_admitted};
 use super::{ApiError, KindContext, group_warnings, list, outdated_crds, status, while_doing};
 use crate::admin::{AdminError, BrokerConnector, counts};
 use crate::api::{ConditionStatus, ConsumerGroup, GroupCounts, GroupStatus, applying};
@@ -54,13 +55,11 @@ pub(super) async fn run_group_counter(
 /// Updates the counts once. If a broker does not respond, its groups keep their old counts, because
 /// a partial sum would look like the total.
 pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
-    let mut of_broker: BTreeMap<(Option<String>, String), Vec<Arc<ConsumerGroup>>> =
-        BTreeMap::new();
+    let mut of_broker: BTreeMap<(String, String), Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
     for group in kind.known.state() {
-        of_broker
-            .entry((group.namespace(), group.broker_ref().name.clone()))
-            .or_default()
-            .push(group);
+        if is_admitted(&*group) {
+            of_broker.entry(broker_key(&*group)).or_default().push(group);
+        }
     }
     let count = |groups: Vec<Arc<ConsumerGroup>>| async move {
         if let Err(error) = count_broker_groups(&groups, kind).await {
@@ -106,8 +105,8 @@ async fn count_broker_groups(
             }
         }
     }
-    let namespace = first.namespace().unwrap_or_default();
-    let broker = kind.brokers.get(context, &namespace, &first.broker_ref().name).await?;
+    let (namespace, name) = broker_key(&**first);
+    let broker = kind.brokers.get(context, &namespace, &name).await?;
     let Some(broker) = broker else { return Ok(()) };
     let proxies = list(Api::namespaced(context.client.clone(), &namespace)).await;
     let settings = ProxySettings::of(&broker, &proxies.map_err(while_doing("list Proxies"))?);

@@ -20,12 +20,16 @@ pub(super) async fn mistake(
                        is always JSON: remove one";
         return Ok(Some(message.to_owned()));
     }
+    // A team's pods have no sidecar.
+    if queue.spec.broker_ref.team(queue).is_some() {
+        return Ok(None);
+    }
     let (home, port) = (queue.namespace().unwrap_or_default(), i32::from(handler.port));
     let namespace = workers.namespace.as_ref().unwrap_or(&home);
     let proxies = list::<Proxy>(Api::namespaced(context.client.clone(), &home)).await;
     let mut proxies = proxies.map_err(while_doing("list Proxies"))?;
     proxies.retain(|Proxy { spec, .. }| {
-        spec.broker_ref.as_ref() == Some(&queue.spec.broker_ref)
+        spec.broker_ref.as_ref().is_some_and(|broker| broker.name == queue.spec.broker_ref.name)
             && spec.injection.allows(&home, namespace)
     });
     if collision(port, &Value::Null, &proxies).is_none() || !context.scope.has(namespace) {

@@ -1,6 +1,5 @@
 //! Applies the `home` of a JobQueue.
 
-use kube::ResourceExt;
 use waybill_admin::queues;
 use waybill_protocol::internal::job_queue::HomeChoice;
 
@@ -19,13 +18,13 @@ pub(super) async fn apply(
 ) -> Result<Option<Outcome>, ApiError> {
     let spec = &queue.spec;
     let Some(home) = &spec.home else { return Ok(None) };
-    let namespace = queue.namespace().unwrap_or_default();
-    let Some(broker) = broker_of(context, &namespace, &spec.broker_ref.name).await? else {
+    let namespace = spec.broker_ref.home(queue);
+    let Some(broker) = broker_of(context, namespace, &spec.broker_ref.name).await? else {
         let message = format!("there is no Broker {} in this namespace", spec.broker_ref.name);
         return Ok(Some(Outcome { reason: Reason::BrokerNotFound, message }));
     };
     let connector = broker_tls::connector(&broker, context).await?;
-    let name = spec.queue_name.clone().unwrap_or_else(|| queue.name_any());
+    let name = queue.name_on_brokers();
     let mut problem = AdminError::Unreachable("there is no broker".to_owned());
     for number in 0..broker.spec.replicas {
         let address = hosted_logs::address(&broker, number, context);

@@ -51,6 +51,17 @@ pub async fn reconcile_job_queue(
     if deletes {
         finalizer::set(&api, queue, true).await?;
     }
+    if let Some(problem) = super::teams::keys::provide(queue, context).await? {
+        update_status(queue, context, &problem, None).await?;
+        // No watch tells of the Broker's namespace, where the User is about to appear.
+        let is_brief = problem.reason == Reason::CredentialsMissing;
+        let intervals = context.intervals;
+        return Ok(Action::requeue(if is_brief {
+            intervals.retry_min * 5
+        } else {
+            intervals.retry_max
+        }));
+    }
     let (mut outcome, live) = match super::homes::apply(queue, context).await? {
         None => converge(queue, context).await?,
         // New parts would create the queue where the spec does not want it.

@@ -26,6 +26,7 @@ mod proxy;
 mod recent_brokers;
 mod schedules;
 mod status;
+pub(crate) mod teams;
 mod topic;
 mod unreadable;
 mod user;

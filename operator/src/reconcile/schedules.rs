@@ -1,7 +1,6 @@
 //! Applies the schedules of a JobQueue, and deletes those that it no longer has.
 
 use futures::future::BoxFuture;
-use kube::ResourceExt;
 use waybill_admin::Error;
 use waybill_admin::jobs::Brokers;
 use waybill_admin::schedules::{self, ScheduleError};
@@ -49,8 +48,8 @@ pub(super) async fn apply(
     context: &Context,
 ) -> Result<Option<Outcome>, ApiError> {
     let spec = &queue.spec;
-    let namespace = queue.namespace().unwrap_or_default();
-    let Some(broker) = broker_of(context, &namespace, &spec.broker_ref.name).await? else {
+    let namespace = spec.broker_ref.home(queue);
+    let Some(broker) = broker_of(context, namespace, &spec.broker_ref.name).await? else {
         return Ok(None);
     };
     let numbers = 0..broker.spec.replicas;
@@ -74,7 +73,7 @@ pub(super) async fn apply(
         worker: None,
         is_leaving: false,
     });
-    let name = spec.queue_name.clone().unwrap_or_else(|| queue.name_any());
+    let name = queue.name_on_brokers();
     let (reason, problem) = match schedules::ask(&cluster, &name, &request).await {
         Ok(answer) if answer.warnings.is_empty() => return Ok(None),
         Ok(answer) => (Reason::NameConflict, answer.warnings.join("; ")),

@@ -5,14 +5,14 @@ use waybill_protocol::topic::perm;
 
 use super::BrokerResource;
 use crate::admin::{AdminError, ApplyOutcome, Connection, DeleteOutcome, TopicSettings, topic};
-use crate::api::{AppliedStatus, BrokerRef, DeletionPolicy, Permission, Topic};
+use crate::api::{AppliedBrokerRef, AppliedStatus, DeletionPolicy, Permission, Topic};
 
 impl BrokerResource for Topic {
     type Settings = TopicSettings;
     type Status = AppliedStatus;
     const NOUN: &'static str = "topic";
 
-    fn broker_ref(&self) -> &BrokerRef {
+    fn broker_ref(&self) -> &AppliedBrokerRef {
         &self.spec.broker_ref
     }
 

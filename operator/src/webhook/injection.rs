@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::environment::Imports;
 use super::lookup::Lookup;
 use super::resources::{ranged, resources};
-use super::{patch, queue, quota, shutdown};
+use super::{patch, queue, quota, shutdown, team};
 use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
 use crate::manifests::injectable::{
     check_pod, choose_ports, has, is_application, is_mesh_proxy, is_optional, items,
@@ -36,18 +36,25 @@ pub(super) async fn injected(
     let home = original["metadata"]["labels"][INJECT_NAMESPACE].as_str().unwrap_or(namespace);
     let lookup = Lookup { client: &context.client, home, namespace };
     let mut pod = original.clone();
-    let Some((proxy, group)) = follow_labels(&pod, &lookup, scope).await? else { return Ok(pod) };
+    let Some((proxy, group)) = follow_labels(&pod, &lookup, context, scope).await? else {
+        return Ok(pod);
+    };
+    let is_team = group.as_ref().is_some_and(|group| group.spec.broker_ref.team(group).is_some());
     if let Some(group) = &group {
         let is_replica = queue::is_replica(&pod, namespace, group);
         let others = if is_replica { lookup.other_queues(group).await? } else { Vec::new() };
         queue::expand(&mut pod, group, &others, &proxy)?;
     }
-    let ports = choose_ports(&pod, &proxy)?;
+    let ports = if is_team { team::PORTS } else { choose_ports(&pod, &proxy)? };
     let (ranges, imports) = tokio::join!(
         list_or_empty(Api::namespaced(context.client.clone(), namespace)),
         Imports::read(&pod, namespace, &context.client),
     );
     let mut sidecar = sidecar(&proxy, namespace, &pod, ports, &ranges, context)?;
+    if is_team {
+        sidecar.endpoints = team::connect(&mut pod, &proxy);
+        imports.add(&mut pod, &[team::variable(namespace)], is_application);
+    }
     if queue::waits_for_worker(&pod)? {
         sidecar.wait_for_worker(ports);
     }
@@ -60,7 +67,7 @@ pub(super) async fn injected(
     if let Some(number) = stated_concurrency(&pod)? {
         sidecar.state_concurrency(number);
     }
-    let lacks = |list: &str| !has(&original["spec"][list], SIDECAR);
+    let lacks = |list: &str| !is_team && !has(&original["spec"][list], SIDECAR);
     // Any other pod gets its sidecar, and the quota rejects both.
     if is_optional(&pod) && lacks("initContainers") {
         let quotas = list_or_empty(Api::namespaced(context.client.clone(), namespace)).await;
@@ -74,7 +81,11 @@ pub(super) async fn injected(
     }
     let endpoints = json!({ "name": ENDPOINTS, "value": sidecar.endpoints });
     imports.add(&mut pod, &[endpoints], |container| container["name"] != SIDECAR);
-    patch::inject(&mut pod, sidecar);
+    if is_team {
+        patch::inject_worker(&mut pod, sidecar);
+    } else {
+        patch::inject(&mut pod, sidecar);
+    }
     if pod.pointer(GRACE) != original.pointer(GRACE) {
         queue::keep_restarts_quick(&mut pod);
     }
@@ -90,6 +101,7 @@ pub(super) async fn injected(
 async fn follow_labels(
     pod: &Value,
     lookup: &Lookup<'_>,
+    context: &Context,
     scope: &Scope,
 ) -> Result<Option<(Proxy, Option<ConsumerGroup>)>, String> {
     let [proxy, queue] = [INJECT, QUEUE_LABEL].map(|name| pod["metadata"]["labels"][name].as_str());
@@ -108,6 +120,9 @@ async fn follow_labels(
     }
     let group = lookup.group(name).await?;
     let proxy = match proxy {
+        _ if group.spec.broker_ref.team(&group).is_some() => {
+            team::proxy(pod, lookup.namespace, &group, context).await?
+        }
         Some(name) => lookup.proxy(name).await?,
         None => lookup.proxy_of(&group).await?,
     };

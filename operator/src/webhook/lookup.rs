@@ -82,7 +82,8 @@ impl Lookup<'_> {
         let broker = &group.spec.broker_ref;
         let mut proxies: Vec<Proxy> = listed.into_iter().filter_map(|it| it.0.ok()).collect();
         proxies.retain(|Proxy { spec, .. }| {
-            spec.broker_ref.as_ref() == Some(broker) && spec.injection.allows(home, namespace)
+            spec.broker_ref.as_ref().is_some_and(|own| own.name == broker.name)
+                && spec.injection.allows(home, namespace)
         });
         let count = proxies.len();
         let chosen = proxies.into_iter().find(|it| count == 1 || it.name_any() == broker.name);

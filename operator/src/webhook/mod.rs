@@ -18,6 +18,7 @@ mod resources;
 mod review;
 mod server;
 mod shutdown;
+mod team;
 
 use std::path::PathBuf;
 use std::time::Duration;

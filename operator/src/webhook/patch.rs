@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::json::{entry, insert, push};
 use super::{mesh, shutdown};
 use crate::manifests::injectable::{NAMED_IMAGE, OMITTED, has};
-use crate::manifests::worker::WORKER;
+use crate::manifests::worker::{WORKER, Worker};
 use crate::manifests::worker_pod::{READINESS, READINESS_DIR, READINESS_FILE, needs_relay};
 use crate::manifests::{SIDECAR, Sidecar};
 
@@ -18,18 +18,34 @@ pub(super) fn inject(pod: &mut Value, sidecar: Sidecar) {
         let index = mesh::first_index_with_network(pod);
         insert(entry(pod, &["spec", "initContainers"]), index, sidecar.container);
     }
-    if let Some(mut worker) = sidecar.worker {
-        if needs_relay(pod) {
-            relay_readiness(pod, &mut worker.container);
-        }
-        shutdown::delay_signals(pod, &mut worker);
-        // Last, so that the application stays the default container of kubectl.
-        push(entry(pod, &["spec", "containers"]), worker.container);
+    if let Some(worker) = sidecar.worker {
+        add_worker(pod, worker);
     }
     if !has(&pod["spec"]["volumes"], SIDECAR) {
         push(entry(pod, &["spec", "volumes"]), sidecar.volume);
     }
-    for secret in &sidecar.pull_secrets {
+    add_pull_secrets(pod, &sidecar.pull_secrets);
+}
+
+/// Adds only the worker, if there is one, to a pod that uses a shared Proxy.
+pub(super) fn inject_worker(pod: &mut Value, sidecar: Sidecar) {
+    if let Some(worker) = sidecar.worker {
+        add_worker(pod, worker);
+        add_pull_secrets(pod, &sidecar.pull_secrets);
+    }
+}
+
+fn add_worker(pod: &mut Value, mut worker: Worker) {
+    if needs_relay(pod) {
+        relay_readiness(pod, &mut worker.container);
+    }
+    shutdown::delay_signals(pod, &mut worker);
+    // Last, so that the application stays the default container of kubectl.
+    push(entry(pod, &["spec", "containers"]), worker.container);
+}
+
+fn add_pull_secrets(pod: &mut Value, secrets: &[String]) {
+    for secret in secrets {
         if !has(&pod["spec"]["imagePullSecrets"], secret) {
             push(entry(pod, &["spec", "imagePullSecrets"]), json!({ "name": secret }));
         }

@@ -12,7 +12,7 @@ use crate::manifests::worker::{GRACE_SECONDS, GROUP, PREFIX, asks_for_worker};
 use crate::reconcile::{BrokerResource, job_timeout_ms};
 
 /// The pod annotation that decides whether the pod is ready only once its worker has connected.
-const WAIT_FOR_WORKER: &str = "waybill.dev/wait-for-worker";
+pub(super) const WAIT_FOR_WORKER: &str = "waybill.dev/wait-for-worker";
 
 /// Returns whether the pod belongs to the Deployment that the group names.
 pub(super) fn is_replica(pod: &Value, namespace: &str, group: &ConsumerGroup) -> bool {
@@ -47,7 +47,12 @@ pub(super) fn expand(
     others: &[ConsumerGroup],
     proxy: &Proxy,
 ) -> Result<(), String> {
-    if proxy.spec.broker_ref.as_ref().is_some_and(|broker| *broker != group.spec.broker_ref) {
+    if proxy
+        .spec
+        .broker_ref
+        .as_ref()
+        .is_some_and(|broker| broker.name != group.spec.broker_ref.name)
+    {
         let name = proxy.name_any();
         return Err(format!("the Proxy {name} uses another Broker: correct the label {INJECT}"));
     }
@@ -57,7 +62,9 @@ pub(super) fn expand(
         return Err(format!("{GROUP} is {other:.120}, which contradicts the label: remove it"));
     }
     // Network policies, monitors and the Proxy's controller select pods by this label.
-    set_default(pod, &["metadata", "labels", INJECT], json!(proxy.name_any()));
+    if group.spec.broker_ref.team(group).is_none() {
+        set_default(pod, &["metadata", "labels", INJECT], json!(proxy.name_any()));
+    }
     let mut annotations = vec![(SETTINGS_HASH.to_owned(), queue_pods::settings_hash(group))];
     annotations.extend(queue_pods::concurrency(group).map(|it| (CONCURRENCY.to_owned(), it)));
     let handler = queue_pods::handler_settings(group);

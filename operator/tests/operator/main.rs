@@ -23,6 +23,7 @@ mod proxies;
 mod proxy_rig;
 mod released;
 mod rig;
+mod teams;
 mod users;
 mod webhook;
 mod whole;

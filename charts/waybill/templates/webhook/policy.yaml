@@ -28,6 +28,8 @@ spec:
   matchConditions:
     - name: sidecar-is-not-optional
       expression: "object.metadata.?annotations[?'waybill.dev/sidecar'].orValue('') != 'optional'"
+    - name: not-given-a-shared-proxy
+      expression: "!object.metadata.?annotations[?'waybill.dev/shared-proxy'].hasValue()"
     - name: not-a-static-pod
       expression: "!object.metadata.?annotations[?'kubernetes.io/config.mirror'].hasValue()"
   validations:

@@ -29,10 +29,8 @@ pub(super) async fn client_endpoint(
     let api: Api<DeserializeGuard<Proxy>> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     let listed = list_permitted(vec![api], "", "list Proxies").await?;
-    let serving = listed.into_iter().filter_map(|proxy| proxy.0.ok()).filter(|proxy| {
-        proxy.spec.broker_ref.as_ref().is_some_and(|it| it.name == broker.name_any())
-            && (proxy.spec.replicas > 0 || proxy.spec.autoscaling.is_some())
-    });
+    let serving =
+        listed.into_iter().filter_map(|proxy| proxy.0.ok()).filter(|proxy| proxy.serves(broker));
     let oldest = serving.min_by_key(|proxy| (proxy.creation_timestamp(), proxy.name_any()));
     Ok(oldest.as_ref().map(proxy_endpoint))
 }

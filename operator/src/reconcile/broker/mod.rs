@@ -55,6 +55,7 @@ pub async fn reconcile_broker(
         return Ok(Action::await_change());
     }
     // First, because neither a pause nor an invalid spec may delay a revocation.
+    super::teams::users::reconcile(&broker, &context).await?;
     let credentials = match access::reconcile(&broker, &context).await {
         Err(ApplyError::Api(error)) => return Err(error),
         other => other,

@@ -259,6 +259,11 @@ pub(crate) async fn provide(
 
 async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(), ApplyError> {
     let home = proxy.namespace().unwrap_or_default();
+    if home != namespace && crate::reconcile::teams::is_team(proxy, namespace, context).await? {
+        let detail = "this namespace is a team of the Proxy's Broker, and a sidecar would hold the \
+                      keys of all teams: use the label of a JobQueue in this namespace";
+        return Err(ApplyError::Refused(detail.to_owned()));
+    }
     let name = crate::names::injected_configuration(&home, &proxy.name_any(), namespace);
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     match api.get_opt(&name).await.map_err(while_doing("read a ConfigMap"))? {

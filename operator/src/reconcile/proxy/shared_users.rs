@@ -23,7 +23,7 @@ use crate::reconcile::compare::covers;
 use crate::reconcile::objects::ApplyError;
 use crate::reconcile::ownership::{Ownership, adopt, ownership};
 use crate::reconcile::user::users_file;
-use crate::reconcile::{ApiError, Context, list_permitted, while_doing};
+use crate::reconcile::{ApiError, Context, list_permitted, teams, while_doing};
 
 /// Returns the names and contents of the files that sidecars read from their Secret.
 pub(crate) fn files<'a>(users: &'a str, credentials: Option<&'a str>) -> Vec<(&'a str, &'a str)> {
@@ -54,7 +54,14 @@ pub(crate) async fn distribute(
     };
     for map in maps {
         let namespace = map.namespace().unwrap_or_default();
-        let files = if proxy.shares_users_with(&namespace) { files } else { &[] };
+        let is_team = match teams::is_team(proxy, &namespace, &proxies.context).await {
+            Ok(is_team) => is_team,
+            Err(error) => {
+                done = Err(error);
+                continue;
+            }
+        };
+        let files = if proxy.shares_users_with(&namespace) && !is_team { files } else { &[] };
         match put(proxy, &map, files, &proxies.context).await {
             Ok(Some(version)) => changed.push((namespace, version)),
             Ok(None) => {}

@@ -49,8 +49,9 @@ use self::claims::Claim;
 use self::deployments::{DeploymentWatch, Versions};
 use self::nodes::{NodeWatch, Nodes};
 use self::scalers::Scalers;
-use self::survey::{Survey, broker_key};
+use self::survey::Survey;
 use self::tracker::Tracker;
+use super::teams::{broker_key, is_admitted};
 use super::{Context, KindContext};
 use crate::api::{ConsumerGroup, PoolStatus, Workload, patching};
 use crate::names::key;
@@ -128,8 +129,8 @@ impl Workloads {
         let mut named: BTreeMap<WorkloadKey, Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
         let mut needs_nodes = false;
         let mut surveys = BTreeMap::new();
-        for group in kind.known.state() {
-            let survey = surveys.entry(broker_key(&group)).or_insert_with_key(|broker| {
+        for group in kind.known.state().into_iter().filter(|group| is_admitted(&**group)) {
+            let survey = surveys.entry(broker_key(&*group)).or_insert_with_key(|broker| {
                 Survey::new(self.brokers.entry(broker.clone()).or_default().clone())
             });
             survey.groups.push(group.clone());

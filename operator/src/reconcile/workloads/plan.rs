@@ -152,6 +152,7 @@ pub(super) struct Worker {
     /// The time at which its kubelet began to start it.
     pub(super) start_ms: Option<i64>,
     pub(super) marks: Marks,
+    /// Also true for a team's pod, which the webhook has given a shared Proxy instead.
     pub(super) has_sidecar: bool,
     /// The hash of the settings that it took from its job queue.
     pub(super) settings_hash: Option<String>,

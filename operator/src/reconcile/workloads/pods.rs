@@ -27,6 +27,7 @@ use crate::api::{QUEUE_LABEL, patching};
 use crate::hash;
 use crate::manifests::injectable::{CONCURRENCY, DELIVER_WHILE_TERMINATING};
 use crate::manifests::queue_pods::{SETTINGS_HASH, TIMEOUTS_HASH, belongs_to};
+use crate::manifests::teams::SHARED_PROXY;
 use crate::manifests::worker::GRACE_SECONDS;
 use crate::manifests::{INJECT, INJECT_NAMESPACE, SIDECAR};
 
@@ -326,7 +327,8 @@ fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
             &status.containers,
             &status.init_containers,
         ),
-        has_sidecar: containers.any(|container| container.name == SIDECAR),
+        has_sidecar: pod.annotations().contains_key(SHARED_PROXY)
+            || containers.any(|container| container.name == SIDECAR),
         keeps_receiving: delivers.is_some_and(|value| value == "true"),
         ends_ms: pod.metadata.deletion_timestamp.map(|time| time.0.as_millisecond()),
         node: pod.spec.node_name,

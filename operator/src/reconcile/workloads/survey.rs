@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, stream};
-use kube::ResourceExt;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use waybill_admin::groups;
@@ -166,9 +165,4 @@ impl Survey {
         }
         by_host
     }
-}
-
-/// Returns the namespace and the name of a group's Broker.
-pub(super) fn broker_key(group: &ConsumerGroup) -> (String, String) {
-    (group.namespace().unwrap_or_default(), group.broker_ref().name.clone())
 }

@@ -23,10 +23,10 @@ use super::pods::{self, ObservedWorkload};
 use super::releases::Releases;
 use super::residents::Residents;
 use super::scaling::{Facts, Scaling};
-use super::survey::broker_key;
 use super::symptoms::{Absences, LastJobs, Overrides};
 use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, spend};
 use crate::api::{ConsumerGroup, GroupWarning, Reason, Replicas, Workload};
+use crate::reconcile::teams::broker_key;
 use crate::reconcile::{BrokerResource, requests_pause, status};
 
 /// Replaces [`RECHECK_MS`] while a pod that may be busy has no address, or a scaled Deployment
@@ -373,7 +373,7 @@ impl Tracker {
         let Some(observed) = self.observed.as_ref().filter(|seen| !seen.workers.is_empty()) else {
             return;
         };
-        let brokers: BTreeSet<_> = self.groups.iter().map(|group| broker_key(group)).collect();
+        let brokers: BTreeSet<_> = self.groups.iter().map(|group| broker_key(&**group)).collect();
         for broker in &brokers {
             let Some(survey) = round.surveys.get(broker) else { continue };
             let by_host = survey.clients_by_host(round.kind).await;

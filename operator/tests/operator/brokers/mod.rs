@@ -3,6 +3,7 @@
 mod backup_jobs;
 mod backups;
 mod console;
+mod database_limits;
 pub(crate) mod drain;
 mod lost_logs;
 mod object_store;

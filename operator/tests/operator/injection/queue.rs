@@ -12,7 +12,7 @@ pub(crate) fn labelled(name: &str) -> Value {
 }
 
 /// Returns the value of a variable, or its source.
-pub(super) fn variable(container: &Value, name: &str) -> Value {
+pub(crate) fn variable(container: &Value, name: &str) -> Value {
     let found = container["env"].as_array().into_iter().flatten().find(|it| it["name"] == name);
     found.and_then(|it| it.get("value").or(it.get("valueFrom"))).cloned().unwrap_or_default()
 }

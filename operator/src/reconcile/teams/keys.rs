@@ -1,0 +1,67 @@
+//! Admits a team's JobQueue, and puts the team's own keys beside it.
+
+use kube::{Api, ResourceExt};
+
+use super::{Host, host};
+use crate::api::{JobQueue, Reason, User};
+use crate::manifests::teams::{secret, user_name};
+use crate::reconcile::objects::{self, ApplyError};
+use crate::reconcile::ownership::{Ownership, ownership};
+use crate::reconcile::status::Outcome;
+use crate::reconcile::user::credentials::{MissingCredentials, credentials};
+use crate::reconcile::{ApiError, Context, while_doing};
+
+/// Returns the problem, if the JobQueue is a team's and must not reach the brokers yet.
+pub(crate) async fn provide(
+    queue: &JobQueue,
+    context: &Context,
+) -> Result<Option<Outcome>, ApiError> {
+    let reference = &queue.spec.broker_ref;
+    let Some(team) = reference.team(queue) else { return Ok(None) };
+    let problem = |reason, message| Ok(Some(Outcome { reason, message }));
+    if let Some(message) = mistake(queue) {
+        return problem(Reason::InvalidSpec, message.to_owned());
+    }
+    let Host { broker, proxy } = match host(reference, team, context).await? {
+        Ok(host) => host,
+        Err(message) => return problem(Reason::NotAdmitted, message),
+    };
+    let users: Api<User> = Api::namespaced(context.client.clone(), reference.home(queue));
+    let name = user_name(&broker, team);
+    let user = users.get_opt(&name).await.map_err(while_doing("read the User of a team"))?;
+    // A User that somebody else has given this name may have any permissions.
+    let Some(user) = user.filter(|user| ownership(user, &broker) == Ownership::Current) else {
+        let message = format!("the Broker has no User {name} of its own yet: see its events");
+        return problem(Reason::CredentialsMissing, message);
+    };
+    let keys = match credentials(&user, context).await {
+        Ok(keys) => keys,
+        Err(MissingCredentials::Invalid(outcome)) => return Ok(Some(outcome)),
+        Err(MissingCredentials::Unreadable(error)) => return Err(error),
+    };
+    let wanted = secret(queue, &proxy, &user, &keys.secret_key);
+    match objects::apply(&context.client, &wanted).await {
+        Ok(_written) => Ok(None),
+        Err(ApplyError::Conflict(message)) => problem(Reason::ObjectConflict, message),
+        Err(ApplyError::Refused(message)) => problem(Reason::ObjectRefused, message),
+        Err(ApplyError::Api(error)) => Err(error),
+    }
+}
+
+/// Describes a field that a team's JobQueue cannot have.
+fn mistake(queue: &JobQueue) -> Option<&'static str> {
+    if queue.spec.queue_name.as_ref().is_some_and(|name| name.contains('%')) {
+        return Some(
+            "spec.queueName has a %: on a Broker elsewhere, the operator puts this namespace \
+             before the name",
+        );
+    }
+    let workers = queue.spec.workers.as_ref()?;
+    if workers.user_ref.is_some() {
+        return Some("spec.workers.userRef has no use on a Broker elsewhere: remove it");
+    }
+    if workers.namespace.is_some() && workers.namespace != queue.namespace() {
+        return Some("spec.workers.namespace must be this one, which alone has the keys");
+    }
+    None
+}
