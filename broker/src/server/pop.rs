@@ -7,6 +7,7 @@ use waybill_protocol::handle::TopicType;
 use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::ON_LOOPBACK;
 use waybill_protocol::internal::pools::FILLS_BUSY_WORKERS;
+use waybill_protocol::internal::watchers::{WATCHER, WatcherRequest};
 use waybill_protocol::lite::IS_LITE_CONSUMER;
 use waybill_protocol::remoting::codes::{canonical, own, response};
 use waybill_protocol::remoting::pop_info::{
@@ -52,6 +53,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         client_leases: number(command.ext.get(CLIENT_LEASES)),
         client_slots: number(command.ext.get(CLIENT_SLOTS)),
         slot_epoch: number(command.ext.get(SLOT_EPOCH)),
+        watcher: number(command.ext.get(WATCHER)),
         cluster: cluster_view(command),
     };
     let kind = pop.client_id.as_ref().and_then(|client| {
@@ -138,13 +140,23 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         client_leases: None,
         client_slots: None,
         slot_epoch: None,
+        watcher: None,
         cluster: None,
     };
-    let notice = broker.core().receive.notice(&pop, &peer.closed).await?;
+    // The sidecars in one line must all wait for the same jobs.
+    let in_line = if is_lite || pop.queue_id >= 0 { None } else { WatcherRequest::of(command) };
+    let receive = &broker.core().receive;
+    let notice = match in_line {
+        Some(request) => receive.notice_in_line(&pop, request, &peer.closed).await?,
+        None => receive.notice(&pop, &peer.closed).await?,
+    };
     let mut answer = ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
         polling_full: Some(notice == Notice::Full),
     });
+    if let Some(request) = in_line {
+        answer.ext.set_number(WATCHER, request.watcher);
+    }
     if !is_lite && broker.core().state.fills_busy_workers(&pop.group) {
         answer.ext.set(FILLS_BUSY_WORKERS, "true");
     }

@@ -38,6 +38,7 @@ async fn receive(broker: &TestBroker) {
         client_leases: None,
         client_slots: None,
         slot_epoch: None,
+        watcher: None,
         batch_size: None,
         cluster: None,
         named: false,

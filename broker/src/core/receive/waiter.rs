@@ -42,6 +42,8 @@ pub(super) struct GroupWakeup {
 pub(super) enum WaitRole {
     /// All observers are woken, as they lease nothing.
     Observer,
+    /// It observes for the line of watchers, in which it is already counted.
+    Lookout,
     /// The oldest poll on this queue, or on all queues, is woken.
     Oldest { queue: Option<u32> },
     /// The leases of the polls' holders decide.
@@ -59,7 +61,7 @@ impl Wakeup {
     pub(super) fn limit_timer(&self, at_ms: i64) -> Option<LimitTimer<'_>> {
         match self {
             Self::Group(GroupWakeup { group_topic, role, lite_member: None })
-                if *role != WaitRole::Observer =>
+                if !matches!(role, WaitRole::Observer | WaitRole::Lookout) =>
             {
                 let sole = group_topic.limit_timer.try_lock().ok()?;
                 Some(LimitTimer { at_ms, _sole: Some(sole) })
@@ -95,18 +97,15 @@ impl Receiver {
         let mut waiter = Waiter { wakeup, signal: None, ranked: None, guard: None };
         match &waiter.wakeup {
             Wakeup::Timer | Wakeup::Arrival(..) => {}
+            Wakeup::Group(GroupWakeup { role: WaitRole::Lookout, .. }) => {}
             Wakeup::NewTopic => waiter.guard = Some(self.count_waiting_request()?),
             Wakeup::Group(GroupWakeup { group_topic, role, .. }) => {
                 let waiters = &group_topic.waiters;
                 let is_observer = *role == WaitRole::Observer;
                 let kind = if is_observer { WaitKind::Notification } else { WaitKind::Pop };
-                let config = self.state.config.load();
-                let guard = waiters
-                    .enter(kind, &self.polls, config.pop_polling_size, config.max_pop_polling_size)
-                    .map_err(BrokerError::PollingFull)?;
-                waiter.guard = Some(guard);
+                waiter.guard = Some(self.count_poll(waiters, kind)?);
                 match *role {
-                    WaitRole::Observer => {}
+                    WaitRole::Observer | WaitRole::Lookout => {}
                     WaitRole::Oldest { queue } => waiter.signal = Some(waiters.signal(queue)),
                     WaitRole::Ranked { holder, load } => {
                         waiter.ranked = Some(waiters.line.join(holder, load));
@@ -115,6 +114,18 @@ impl Receiver {
             }
         }
         Ok(waiter)
+    }
+
+    /// Counts a request against the limits on polls, until the guard is dropped.
+    pub(super) fn count_poll(
+        &self,
+        waiters: &Arc<Waiters>,
+        kind: WaitKind,
+    ) -> Result<WaitGuard, BrokerError> {
+        let config = self.state.config.load();
+        waiters
+            .enter(kind, &self.polls, config.pop_polling_size, config.max_pop_polling_size)
+            .map_err(BrokerError::PollingFull)
     }
 
     /// Counts a request that waits on no topic against the broker's limit on polls.
@@ -150,6 +161,9 @@ impl Waiter {
             }
             Wakeup::Group(GroupWakeup { group_topic, role: WaitRole::Observer, .. }) => {
                 listener.signal = Some(group_topic.waiters.notification());
+            }
+            Wakeup::Group(GroupWakeup { group_topic, role: WaitRole::Lookout, .. }) => {
+                listener.signal = Some(group_topic.waiters.watchers.changed.notified());
             }
             Wakeup::Group(GroupWakeup { group_topic, lite_member, .. }) => {
                 listener.signal = self.signal.as_deref().map(Notify::notified);

@@ -6,7 +6,7 @@
 //! - `homes`, `exchanges`: the brokers at which job queues live, and news from the other brokers
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
-//! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
+//! - `waiters`, `line`, `watchers`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
 //! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `workers`, `drains`: consumers
@@ -61,6 +61,7 @@ mod tables;
 pub(crate) mod undue;
 pub(crate) mod validate;
 pub(crate) mod waiters;
+pub(crate) mod watchers;
 pub(crate) mod workers;
 
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -2,7 +2,8 @@
 //!
 //! A poll registers *before* it checks the ledger, so it cannot miss an arrival. One arrival wakes
 //! the oldest poll, and a poll that returns passes the wake-up on. Observers (NOTIFICATION
-//! requests) lease nothing, so all of them are woken without using up a poll's wake-up.
+//! requests) lease nothing, so all of them are woken without using up a poll's wake-up. The
+//! [watchers](super::watchers) together count as one observer.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::line::Line;
+use super::watchers::Watchers;
 
 /// The waiting requests of one consumer group on one topic.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub(crate) struct Waiters {
     by_queue: Mutex<HashMap<u32, Arc<Notify>>>,
     /// Wakes all observers at once.
     observers: Notify,
+    /// The observers that have asked to be woken one at a time.
+    pub(crate) watchers: Watchers,
     waiting: AtomicUsize,
 }
 
@@ -59,6 +63,7 @@ impl Waiters {
         if self.waiting() == 0 {
             return;
         }
+        self.watchers.record_arrival();
         self.notify_observers();
         self.any.notify_one();
         self.line.wake(1);
@@ -80,6 +85,7 @@ impl Waiters {
     /// Wakes only the observers, for deadline changes that no poll needs to see.
     pub(crate) fn notify_observers(&self) {
         self.observers.notify_waiters();
+        self.watchers.changed.notify_waiters();
     }
 
     /// Wakes one poll per signal.

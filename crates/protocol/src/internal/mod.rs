@@ -18,6 +18,7 @@ pub mod shell;
 pub mod transient;
 pub mod turns;
 pub mod unfinished;
+pub mod watchers;
 
 pub use crate::message::stored::Envelope;
 

@@ -95,6 +95,7 @@ impl DrainRig {
             client_leases: None,
             client_slots: None,
             slot_epoch: None,
+            watcher: None,
             batch_size: None,
             cluster: None,
             named: false,

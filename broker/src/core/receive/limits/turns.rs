@@ -16,8 +16,9 @@ use waybill_protocol::internal::turns::{EndedLeases, LeaseWatch};
 use waybill_protocol::remoting::turns::{GroupLimits, TurnEnd, TurnGrant, TurnRequest};
 
 use super::Limiter;
-use super::turnstile::Turnstile;
+use super::turnstile::{PAUSE_MS_MAX, Turnstile};
 use crate::core::receive::Receiver;
+use crate::core::state::watchers::rota::PATIENCE_MS;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -152,32 +153,41 @@ impl Receiver {
     ) -> Result<(), BrokerError> {
         let group = self.state.group(&end.group)?;
         let limiter = self.limiter(group.id);
+        let limits = GroupLimits::of(&group.config.attributes);
         {
             let mut memory = limiter.memory.lock();
-            memory.learn(
-                self.state.now(),
-                end.known.iter().zip(ended),
-                &GroupLimits::of(&group.config.attributes),
-            );
+            memory.learn(self.state.now(), end.known.iter().zip(ended), &limits);
             memory.peers.close(end.claim);
             limiter.waiters.counts.lock().update(memory.peers.rows());
         }
         limiter.turns.leave(self.state.now(), end, watch.is_some());
+        self.hold_wakeups(&limiter, next_turn_ms(end, watch, &limits));
         let Some(watch) = watch else { return Ok(()) };
+        let number = limiter.turns.watches.fetch_add(1, Ordering::SeqCst) + 1;
         tokio::select! {
             biased;
             () = gone.cancelled() => {}
             () = self.stop.cancelled() => {}
-            () = self.watch_leases(&limiter, &end.group, watch) => {}
+            () = self.watch_leases(&limiter, &end.group, watch, number) => {}
             () = sleep(millis(watch.wait_ms.min(WAIT_MS_MAX))) => {}
         }
         limiter.turns.leave(self.state.now(), end, false);
+        if limiter.turns.watches.load(Ordering::SeqCst) == number {
+            self.hold_wakeups(&limiter, PATIENCE_MS);
+        }
         Ok(())
     }
 
+    /// Keeps a woken sidecar from counting as dead while it waits for its turn.
+    fn hold_wakeups(&self, limiter: &Limiter, wait_ms: i64) {
+        let topics = Arc::clone(&limiter.waiters.topics.lock());
+        for group_topic in topics.iter() {
+            group_topic.waiters.watchers.hold(self.state.now(), wait_ms);
+        }
+    }
+
     /// Waits until the group has fewer leases here, another limit, or a later watch.
-    async fn watch_leases(&self, limiter: &Limiter, group: &str, watch: LeaseWatch) {
-        let number = limiter.turns.watches.fetch_add(1, Ordering::SeqCst) + 1;
+    async fn watch_leases(&self, limiter: &Limiter, group: &str, watch: LeaseWatch, number: u64) {
         limiter.waiters.changed.notify_waiters();
         loop {
             let changed = limiter.waiters.changed.notified();
@@ -191,6 +201,16 @@ impl Receiver {
             }
             _ = timeout(millis(RECOUNT_MS), changed).await;
         }
+    }
+}
+
+/// Returns the time for which a limit may keep the next turn from beginning after this one.
+fn next_turn_ms(end: &TurnEnd, watch: Option<LeaseWatch>, limits: &GroupLimits) -> i64 {
+    match (watch, limits.max_rate) {
+        (Some(watch), _) => watch.wait_ms.clamp(0, WAIT_MS_MAX),
+        (None, Some(per_s)) if end.delivered > 0 => 1_000 / i64::from(per_s.max(1)),
+        (None, _) if end.is_limited && end.delivered == 0 => PAUSE_MS_MAX,
+        (None, _) => 0,
     }
 }
 

@@ -15,7 +15,7 @@ use waybill_schedule::{RateLimit, Throttle};
 pub(super) const TURN_MS: i64 = 4_000;
 const OPEN_MAX: usize = 64;
 /// The longest pause between two turns at a limit that nobody watches.
-const PAUSE_MS_MAX: i64 = 128;
+pub(super) const PAUSE_MS_MAX: i64 = 128;
 /// The time within which a receive that a limit has left nothing asks again.
 const RETURN_MS: i64 = 750;
 const TOPICS_MAX: usize = 256;

@@ -2,9 +2,11 @@
 //!
 //! - `request`: the request, its checks and its names
 //! - `answer`: the leased messages as a client gets them
+//! - `watch`: the notifications of which a job ends only one
 
 pub(crate) mod answer;
 pub(crate) mod request;
+mod watch;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -171,6 +173,9 @@ impl Poll for PopPoll<'_> {
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
         if mode == Mode::Lease && has_room(&pick.batch) {
             resolved.group_topic.room_ms.store(receiver.state.date(), Ordering::Relaxed);
+        }
+        if !pick.batch.messages.is_empty() {
+            resolved.group_topic.waiters.watchers.record_delivery(pop.watcher, pick.batch.rest);
         }
         if pop.invisible_ms < LONG_LEASE_MS
             && pop.client_id.is_some()

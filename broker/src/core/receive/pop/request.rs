@@ -54,6 +54,8 @@ pub struct Pop {
     pub client_slots: Option<usize>,
     /// The epoch in which the sidecar has counted the client's leases, if its slots are a number.
     pub slot_epoch: Option<u64>,
+    /// The sidecar's number in the line of watchers, if it may have been woken for this pop.
+    pub watcher: Option<u64>,
     /// The group's state on other brokers, if the sidecar has asked them.
     pub cluster: Option<Box<ClusterView>>,
 }
