@@ -52,7 +52,7 @@ pub use self::remote::{remote_options, tls_provider};
 pub(crate) use self::send::RepeatCheck;
 pub use self::send::transactions::{Announcer, EndTransaction};
 pub use self::service::MessageService;
-pub(crate) use self::state::arrivals::Receiver;
+pub(crate) use self::state::arrivals::{Receiver, Sleep};
 pub(crate) use self::state::pending_lease::{LeaseRequest, LeaseResult};
 pub use self::types::*;
 pub(crate) use self::users::UserFollower;

@@ -32,7 +32,7 @@ def poll(queue, session, settle_s):
 @pytest.mark.parametrize("brokers", [1, 2])
 def test_a_busy_session_overtakes_an_idle_one(stack, folder, brokers):
     cluster = Cluster(stack, folder, brokers)
-    # On a busy machine, the job may arrive before the poll, or use up the head start.
+    # On a busy machine, the job may arrive before the poll.
     for attempt in range(1, 9):
         name, busy, idle = f"q{attempt}", f"busy@{attempt}", f"idle@{attempt}"
         queue = Queue(cluster, name)

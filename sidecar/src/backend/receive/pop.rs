@@ -12,6 +12,7 @@ use tokio::{
 use waybill_ops::access::remoting::READER;
 use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::{ON_LOOPBACK, split_http};
+use waybill_protocol::internal::watchers::WATCHER;
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
     SUBSCRIBED_TOPICS,
@@ -190,6 +191,10 @@ impl MessageService {
         self.add_uptime(&mut command);
         if request.max_messages > limits::POP_MESSAGES {
             command.ext.set_number(POP_BATCH_SIZE, request.max_messages);
+        }
+        // Such a pop may answer a wake-up.
+        if request.poll_ms == 0 {
+            command.ext.set_number(WATCHER, self.inner.arrivals.watcher());
         }
         if request.named {
             command.ext.set(NAMED_BY_CLIENT, "true");

@@ -3,19 +3,25 @@
 //! An empty broker is watched with one request shared by all waiting receives, which pop only from
 //! unwatched brokers. A receive that may leave messages behind wakes another one, so no message
 //! sits on a broker while a receive waits.
+//!
+//! A broker that keeps a line of watchers announces a job to one sidecar only. That sidecar then
+//! *owes* it a pop, another watch, or the word that no receive is left.
 
 use std::{
     collections::HashMap,
+    hash::{BuildHasher, RandomState},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use waybill_protocol::internal::watchers::Rank;
 
+use super::sleepers::{Sleepers, WakeOrder};
 use crate::backend::error::BackendError;
 
 /// The pause after the second false alarm in a row; each further one doubles it.
@@ -28,23 +34,68 @@ type Key = (String, String, Option<String>);
 
 /// One [`Arrivals`] for each consumer group and topic with a waiting receive.
 #[derive(Clone, Default)]
-pub(crate) struct AllArrivals(Arc<Mutex<HashMap<Key, Arc<Arrivals>>>>);
+pub(crate) struct AllArrivals {
+    known: Arc<Mutex<HashMap<Key, Arc<Arrivals>>>>,
+    identity: RandomState,
+}
 
 #[derive(Default)]
 struct Arrivals {
     /// The number of receives and listeners; changed under the lock of [`AllArrivals`].
     users: AtomicUsize,
     receives: AtomicUsize,
-    wakeup: Notify,
-    /// From the latest notification.
-    fills_busy_workers: AtomicBool,
+    line: Mutex<Line>,
+    /// Signals a change of [`Line::rank`].
+    reranked: Notify,
+    /// Signals that nothing is owed to a broker any more, or that the last receive has left.
+    settled: Notify,
     brokers: Mutex<HashMap<String, BrokerState>>,
+}
+
+#[derive(Default)]
+struct Line {
+    sleepers: Sleepers,
+    /// The rank for the brokers: the best of the sleepers, or that of a receive about to be one.
+    rank: Rank,
+    /// The rank for which [`Arrivals::reranked`] was signalled last.
+    signalled: Rank,
+    /// From the latest notification.
+    is_scaled: Option<bool>,
+}
+
+impl Arrivals {
+    fn wake(&self, count: usize) {
+        // The first by rank may be unable to take the job, as a busy worker cannot take a suspect.
+        let is_stuck = self.brokers.lock().values().any(|state| state.false_alarms > 1);
+        let mut line = self.line.lock();
+        let order = match line.is_scaled {
+            _ if is_stuck => WakeOrder::Arrival,
+            Some(true) => WakeOrder::Scaled,
+            Some(false) | None => WakeOrder::Plain,
+        };
+        line.sleepers.wake(order, count);
+    }
+
+    fn update_rank(&self, line: &mut Line) {
+        line.rank = line.sleepers.best().unwrap_or(line.rank);
+        if std::mem::replace(&mut line.signalled, line.rank) != line.rank {
+            self.reranked.notify_waiters();
+        }
+    }
+
+    fn settle(&self, state: &mut BrokerState) {
+        if std::mem::take(&mut state.is_owed) {
+            self.settled.notify_waiters();
+        }
+    }
 }
 
 #[derive(Default)]
 struct BrokerState {
     /// The broker was empty and has a listener.
     watched: bool,
+    /// The broker has announced a job to this sidecar alone, and has heard nothing since.
+    is_owed: bool,
     /// Consecutive notifications after which a pop found nothing.
     false_alarms: u32,
     /// The error of the last request, if it failed.
@@ -60,7 +111,7 @@ struct ArrivalsRef {
 
 impl ArrivalsRef {
     fn of(all: &AllArrivals, key: Key) -> Self {
-        let mut known = all.0.lock();
+        let mut known = all.known.lock();
         let arrivals = Arc::clone(known.entry(key.clone()).or_default());
         arrivals.users.fetch_add(1, Ordering::Relaxed);
         Self { all: all.clone(), key, arrivals }
@@ -69,7 +120,7 @@ impl ArrivalsRef {
 
 impl Drop for ArrivalsRef {
     fn drop(&mut self) {
-        let mut known = self.all.0.lock();
+        let mut known = self.all.known.lock();
         if self.arrivals.users.fetch_sub(1, Ordering::Relaxed) == 1 {
             known.remove(&self.key);
         }
@@ -78,6 +129,19 @@ impl Drop for ArrivalsRef {
 
 /// A receive that may wait.
 pub(crate) struct Receiver(ArrivalsRef);
+
+/// The place of a receive that waits for an announcement.
+pub(crate) struct Sleep<'a> {
+    arrivals: &'a Arrivals,
+    number: u64,
+    signal: Arc<Notify>,
+}
+
+/// A wake-up from a broker that wakes no other sidecar for that job.
+pub(crate) struct OwedWakeup {
+    share: ArrivalsRef,
+    broker: String,
+}
 
 /// The exclusive right to watch one broker. Dropping it wakes a receive.
 pub(crate) struct Listener {
@@ -88,6 +152,11 @@ pub(crate) struct Listener {
 }
 
 impl AllArrivals {
+    /// Returns the number that stands for this sidecar in the brokers' lines.
+    pub(crate) fn watcher(&self) -> u64 {
+        self.identity.hash_one(0_u8)
+    }
+
     /// Registers a receive.
     pub(crate) fn receive(&self, group: &str, topic: &str, lite_client: Option<&str>) -> Receiver {
         let key = (group.to_owned(), topic.to_owned(), lite_client.map(str::to_owned));
@@ -98,14 +167,20 @@ impl AllArrivals {
 }
 
 impl Receiver {
-    /// Wakes the longest-waiting receive when a broker may have messages.
-    pub(crate) fn wakeup(&self) -> &Notify {
-        &self.0.arrivals.wakeup
+    /// States the rank for the watches that begin before this receive sleeps.
+    pub(crate) fn announce(&self, rank: Rank) {
+        let mut line = self.0.arrivals.line.lock();
+        line.rank = line.sleepers.best().unwrap_or(rank);
     }
 
-    /// Returns whether the group is scaled, so that its busiest workers go first.
-    pub(crate) fn fills_busy_workers(&self) -> bool {
-        self.0.arrivals.fills_busy_workers.load(Ordering::Relaxed)
+    /// Joins the receives of which one is woken when a broker may have messages.
+    pub(crate) fn sleep(&self, rank: Rank) -> Sleep<'_> {
+        let arrivals = &*self.0.arrivals;
+        let signal = Arc::new(Notify::new());
+        let mut line = arrivals.line.lock();
+        let number = line.sleepers.add(rank, Arc::clone(&signal));
+        arrivals.update_rank(&mut line);
+        Sleep { arrivals, number, signal }
     }
 
     /// Returns the first unwatched broker, starting at index `first`.
@@ -114,13 +189,6 @@ impl Receiver {
         let (before, from) =
             brokers.split_at_checked(first % brokers.len().max(1)).unwrap_or_default();
         from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.watched))
-    }
-
-    /// Wakes the next waiting receive, provided that a broker may have messages.
-    pub(crate) fn pass_wakeup(&self) {
-        if self.0.arrivals.brokers.lock().values().any(|state| !state.watched) {
-            self.0.arrivals.wakeup.notify_one();
-        }
     }
 
     /// Returns whether the last request to `broker` failed.
@@ -146,15 +214,14 @@ impl Receiver {
         let others = self.0.arrivals.receives.load(Ordering::SeqCst).saturating_sub(1);
         if let Some(state) = self.0.arrivals.brokers.lock().get_mut(broker) {
             state.false_alarms = 0;
+            self.0.arrivals.settle(state);
         }
         if rest == 0 && others > 0 {
             return self.listen(broker, Duration::ZERO);
         }
         // One more is woken when this receive ends.
         let enough = rest.div_ceil(each.max(1)).saturating_sub(1);
-        for _ in 0..others.min(usize::try_from(enough).unwrap_or(usize::MAX)) {
-            self.0.arrivals.wakeup.notify_one();
-        }
+        self.0.arrivals.wake(others.min(usize::try_from(enough).unwrap_or(usize::MAX)));
         None
     }
 
@@ -188,6 +255,7 @@ impl Receiver {
             if std::mem::replace(&mut state.watched, true) {
                 return None;
             }
+            self.0.arrivals.settle(state);
         }
         let share = ArrivalsRef::of(&self.0.all, self.0.key.clone());
         Some(Listener { share, broker: broker.to_owned(), pause })
@@ -196,9 +264,56 @@ impl Receiver {
 
 impl Drop for Receiver {
     fn drop(&mut self) {
+        let arrivals = &self.0.arrivals;
+        if arrivals.receives.fetch_sub(1, Ordering::SeqCst) == 1 {
+            arrivals.settled.notify_waiters();
+            return;
+        }
         // This receive may have consumed a wakeup.
-        if self.0.arrivals.receives.fetch_sub(1, Ordering::SeqCst) > 1 {
-            self.pass_wakeup();
+        let may_have_messages = arrivals.brokers.lock().values().any(|state| !state.watched);
+        if may_have_messages {
+            arrivals.wake(1);
+        }
+    }
+}
+
+impl Sleep<'_> {
+    /// Resolves when it is this receive's turn. Cancellation safe.
+    pub(crate) async fn woken(&self) {
+        self.signal.notified().await;
+    }
+
+    pub(crate) fn rerank(&self, rank: Rank) {
+        let mut line = self.arrivals.line.lock();
+        line.sleepers.rerank(self.number, rank);
+        self.arrivals.update_rank(&mut line);
+    }
+}
+
+impl Drop for Sleep<'_> {
+    fn drop(&mut self) {
+        self.arrivals.line.lock().sleepers.remove(self.number);
+    }
+}
+
+impl OwedWakeup {
+    /// Returns the consumer group, topic and broker.
+    pub(crate) fn about(&self) -> (&str, &str, &str) {
+        (&self.share.key.0, &self.share.key.1, &self.broker)
+    }
+
+    /// Waits for the receives. Returns whether all have left without a word to the broker.
+    pub(crate) async fn is_unused(&self) -> bool {
+        let arrivals = &self.share.arrivals;
+        loop {
+            let settled = arrivals.settled.notified();
+            let is_deserted = arrivals.receives.load(Ordering::SeqCst) == 0;
+            match arrivals.brokers.lock().get_mut(&self.broker) {
+                Some(state) if is_deserted => return std::mem::take(&mut state.is_owed),
+                Some(state) if state.is_owed => {}
+                _ => return false,
+            }
+            settled.await;
         }
     }
 }
@@ -219,9 +334,40 @@ impl Listener {
         self.share.arrivals.receives.load(Ordering::SeqCst) > 0
     }
 
-    /// Sets the result of [`Receiver::fills_busy_workers`].
-    pub(crate) fn record_order(&self, fills_busy_workers: bool) {
-        self.share.arrivals.fills_busy_workers.store(fills_busy_workers, Ordering::Relaxed);
+    /// Records whether the group is scaled, so that its busiest workers go first.
+    pub(crate) fn record_order(&self, is_scaled: bool) {
+        self.share.arrivals.line.lock().is_scaled = Some(is_scaled);
+    }
+
+    /// Returns the rank of the best receive.
+    pub(crate) fn rank(&self) -> Rank {
+        self.share.arrivals.line.lock().rank
+    }
+
+    /// Waits until the best receive has another place in the broker's line than `stated` gives it.
+    pub(crate) async fn other_rank(&self, stated: Rank) -> Rank {
+        let arrivals = &self.share.arrivals;
+        loop {
+            let reranked = arrivals.reranked.notified();
+            let rank = self.rank();
+            let is_same = match arrivals.line.lock().is_scaled {
+                Some(is_scaled) => rank.in_group(is_scaled) == stated.in_group(is_scaled),
+                None => rank == stated,
+            };
+            if !is_same {
+                return rank;
+            }
+            reranked.await;
+        }
+    }
+
+    /// Ends the watch, after the broker has announced messages to this sidecar alone.
+    pub(crate) fn into_wakeup(self) -> OwedWakeup {
+        if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
+            state.is_owed = true;
+        }
+        let share = ArrivalsRef::of(&self.share.all, self.share.key.clone());
+        OwedWakeup { share, broker: self.broker.clone() }
     }
 
     /// Records the result of a request to the broker.
@@ -247,7 +393,7 @@ impl Drop for Listener {
         }
         // A receive that saw this broker as watched is already counted, and is waiting or about to.
         if self.is_wanted() {
-            arrivals.wakeup.notify_one();
+            arrivals.wake(1);
         }
     }
 }
@@ -277,9 +423,9 @@ mod tests {
         drop(listener);
         assert_eq!(one.next(&brokers, 0).map(String::as_str), Some("b"));
         drop((one, two));
-        assert_eq!(all.0.lock().len(), 1, "somebody listens to a still");
+        assert_eq!(all.known.lock().len(), 1, "somebody listens to a still");
         drop(other);
-        assert_eq!(all.0.lock().len(), 0);
+        assert_eq!(all.known.lock().len(), 0);
     }
 
     #[test]

@@ -4,5 +4,6 @@ pub(super) mod arrivals;
 pub(super) mod open_sends;
 pub(super) mod pending_lease;
 pub(super) mod replaced_handles;
+mod sleepers;
 mod slow_brokers;
 pub(super) mod turns;

@@ -4,6 +4,7 @@
 //! - `poll`: the one loop that waits, under one deadline
 //! - `routed`, `relayed`: the brokers in that loop, chosen by the sidecar or named by the client
 //! - `by_age`: the order of brokers for receives that take no turns
+//! - `rank`: which of the waiting receives is woken for a job
 //! - `rival`: receives of several queues for the same slots
 //! - `memory`, `sorter`, `delivery`: from the broker's answer to the client
 
@@ -11,6 +12,7 @@ mod by_age;
 mod delivery;
 mod memory;
 mod poll;
+mod rank;
 mod relayed;
 mod rival;
 mod routed;

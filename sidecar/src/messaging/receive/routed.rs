@@ -4,12 +4,12 @@
 //! A single broker is the case in which the pop itself may wait.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use waybill_protocol::internal::sessions::is_session;
+use waybill_protocol::internal::watchers::Rank;
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
 use waybill_schedule::{Shortfall, Step};
@@ -17,6 +17,7 @@ use waybill_schedule::{Shortfall, Step};
 use super::by_age::AgeOrder;
 use super::delivery::LeaseTerms;
 use super::poll::{LongPoll, PollStep, PopSource};
+use super::rank::Claimant;
 use super::rival::PopRight;
 use crate::backend::receive::{permit::PopPermit, watch::RETRY};
 use crate::backend::routes::TopicRoute;
@@ -29,10 +30,6 @@ use crate::slots::{Grant, PendingRecount, SlotPoll};
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// The first and the longest pause after a broker has refused the consumer itself.
 const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The head start, for each lease and for ten at most, that a consumer leaves to those with fewer.
-const HEAD_START: Duration = Duration::from_millis(3);
-/// In a scaled group, the longest head start that a consumer leaves to those with more leases.
-const FILL_HEAD_START: Duration = Duration::from_millis(100);
 /// If the lookups before a pop took less, its request is not copied for a shorter wait.
 const LOOKUP_SLACK_MS: i64 = 500;
 
@@ -42,8 +39,7 @@ pub(super) struct RoutedSource<'a> {
     lease: LeaseTerms,
     /// The receive allows other brokers than the one that it names.
     anywhere: bool,
-    /// The jobs that the consumer says it runs at once.
-    concurrency: Option<u16>,
+    claimant: Claimant<'a>,
     /// Present if the topic has several brokers, and no turn compares them.
     ages: Option<AgeOrder<'a>>,
     search: Option<Box<BrokerSearch>>,
@@ -65,7 +61,7 @@ impl<'a> RoutedSource<'a> {
             request,
             lease,
             anywhere,
-            concurrency,
+            claimant: Claimant { core, client: &request.client_id, concurrency },
             ages: None,
             search: None,
             refusal_pause: REFUSAL_PAUSE.0,
@@ -185,8 +181,10 @@ impl PopSource for RoutedSource<'_> {
         if self.may_wait_at_broker(poll, &route) {
             return Ok(PollStep::PopWaiting);
         }
-        let begin =
-            || Box::new(BrokerSearch::new(&self.core.messages, self.request, Arc::clone(&route)));
+        let begin = || {
+            let rank = self.claimant.rank(poll);
+            Box::new(BrokerSearch::new(&self.core.messages, self.request, Arc::clone(&route), rank))
+        };
         let search = self.search.get_or_insert_with(begin);
         search.route = route;
         search.next_step(poll, self.request)
@@ -244,16 +242,8 @@ impl PopSource for RoutedSource<'_> {
     async fn watch(&mut self, poll: &LongPoll<'_>) -> Result<bool, BackendError> {
         // No broker refuses the consumer now, and the next refusal may be a short one.
         self.refusal_pause = REFUSAL_PAUSE.0;
-        let Self { core, request, concurrency, .. } = *self;
-        let session_load = move || {
-            let slots = usize::from(concurrency?);
-            Some((
-                core.receipts.unfinished(&request.client_id).len().min(slots.saturating_sub(1)),
-                slots,
-            ))
-        };
         match &mut self.search {
-            Some(search) => search.watch(poll, &request.topic, session_load).await,
+            Some(search) => search.watch(poll, &self.request.topic, self.claimant).await,
             None => Ok(true),
         }
     }
@@ -275,12 +265,17 @@ struct BrokerSearch {
 }
 
 impl BrokerSearch {
-    fn new(service: &MessageService, request: &PopRequest, route: Arc<TopicRoute>) -> Self {
+    fn new(
+        service: &MessageService,
+        request: &PopRequest,
+        route: Arc<TopicRoute>,
+        rank: Rank,
+    ) -> Self {
         let is_named = |name: &String| request.broker_name.as_ref() == Some(name);
         let named = route.readable_brokers().iter().position(is_named);
         Self {
             service: service.clone(),
-            receiver: service.join_watch(request),
+            receiver: service.join_watch(request, rank),
             first: named.unwrap_or_else(|| route.next_pop()),
             route,
             attempts: 0,
@@ -478,11 +473,11 @@ impl BrokerSearch {
         &mut self,
         poll: &LongPoll<'_>,
         topic: &str,
-        session_load: impl Fn() -> Option<(usize, usize)>,
+        claimant: Claimant<'_>,
     ) -> Result<bool, BackendError> {
         // Register first, so that a wakeup between the check and the wait is not lost.
-        let mut woken = pin!(self.receiver.wakeup().notified());
-        woken.as_mut().enable();
+        let rank = claimant.rank(poll);
+        let sleep = self.receiver.sleep(rank);
         let route = Arc::clone(&self.route);
         let brokers = route.readable_brokers();
         if self.receiver.next(brokers, self.first).is_some() {
@@ -495,7 +490,7 @@ impl BrokerSearch {
         let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
         tokio::select! {
             biased;
-            () = woken => yield_to_others(&self.receiver, poll, session_load).await,
+            () = claimant.wait(poll, &sleep, rank) => {}
             wider = self.service.wider_route(topic, &route), if route.is_partial => {
                 self.route = wider;
             }
@@ -505,31 +500,5 @@ impl BrokerSearch {
             }
         }
         Ok(true)
-    }
-}
-
-/// Lets consumers with fewer leases fetch announced messages first, here and at other sidecars.
-///
-/// In a scaled group those with more go first, so that the other pods empty.
-/// `session_load` returns the leases and slots of a session, which is not in the table of slots.
-async fn yield_to_others(
-    receiver: &Receiver,
-    poll: &LongPoll<'_>,
-    session_load: impl Fn() -> Option<(usize, usize)>,
-) {
-    let leases = poll.slots.as_ref().map_or(0, SlotPoll::leases);
-    let share = |jobs: usize| FILL_HEAD_START / u32::try_from(jobs.max(1)).unwrap_or(u32::MAX);
-    let filling = match poll.demand.slots {
-        _ if !receiver.fills_busy_workers() => None,
-        Slots::Exact(slots) => Some((leases, slots)),
-        Slots::Auto | Slots::Unlimited => session_load(),
-    };
-    let head_start = match filling {
-        Some((leases, slots)) if leases < slots => share(leases + 1).saturating_sub(share(slots)),
-        _ => HEAD_START * u32::try_from(leases.min(10)).unwrap_or(1),
-    };
-    if !head_start.is_zero() && poll.is_contended() {
-        receiver.pass_wakeup();
-        sleep(head_start).await;
     }
 }

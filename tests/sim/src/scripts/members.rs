@@ -9,7 +9,10 @@ use crate::reasons::backlog;
 
 pub(super) async fn joined_watch(cluster: &Cluster) -> Verdict {
     let Cluster { sim, net, .. } = cluster;
-    let watches = net.taps.observe(|it| it.request.code == request::NOTIFICATION);
+    // A NOTIFICATION without a wait only passes a wake-up on.
+    let watches = net.taps.observe(|it| {
+        it.request.code == request::NOTIFICATION && it.request.ext.get("pollTime") != Some("0")
+    });
     let count_members = async {
         sim.sleep(2_000).await;
         let members = backlog(net.brokers(), GROUP).await.unwrap_or_default().members;

@@ -187,7 +187,7 @@ async fn the_waiting_member_with_the_fewest_leases_is_served_first() {
         let mut busy = Client::new(&one.endpoint, "busy", "g").await;
         let idle = Client::new(&two.endpoint, "idle", "g").await;
         rig.fill("t", 2).await;
-        // All polls name the broker: a consumer with several sources only yields a head start.
+        // All polls name the broker: a consumer with several sources would only watch.
         let handles = served(poll(&busy, "t", "a")).await;
         assert_eq!(handles.len(), 2);
         let longest_waiting = poll(&busy, "t", "a");

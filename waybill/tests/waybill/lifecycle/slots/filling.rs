@@ -37,8 +37,8 @@ async fn only_stated_slots_of_a_scaled_group_are_filled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_several_brokers_the_busy_worker_has_a_head_start() {
-    // A busy machine can use up a head start, so some losses are allowed.
+async fn with_several_brokers_the_busy_worker_is_woken_first() {
+    // A sidecar that a busy machine holds up gets a rival, so some losses are allowed.
     let (mut wins, mut losses) = (0, 0);
     while wins < 4 {
         let has_won = Box::pin(busy_worker_wins(2, "4", true)).await;
