@@ -134,6 +134,7 @@ STAGES: dict[str, Measure] = {
     "sync": sync,
     "leases": lambda site: leases.leases(site.effort, site.is_alone),
     "sessions": lambda site: programs.sessions(site.effort),
+    "pods": lambda site: programs.pods(site.effort),
     "schedules": lambda site: programs.schedules(site.effort),
     "ids": lambda site: programs.ids(site.effort),
     "postgresql": lambda site: programs.postgresql(site.effort),

@@ -42,6 +42,11 @@ def sessions(effort: Effort) -> Stage:
     return rows_of("sessions", "sessions", *options)
 
 
+def pods(effort: Effort) -> Stage:
+    options = f"--pods={effort.consumers // 100}", f"--seconds={min(effort.idle_s, 20)}"
+    return rows_of("pods", "pods", *options)
+
+
 def schedules(effort: Effort) -> Stage:
     counts = f"--idle={round(100_000 * effort.queued)}", f"--burst={round(10_000 * effort.queued)}"
     return rows_of("schedules", "schedules", *counts, f"--seconds={effort.idle_s}")

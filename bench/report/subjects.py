@@ -97,6 +97,8 @@ SUBJECTS: dict[str, dict[str, str]] = {
         "waiting": """A waiting consumer has a connection, a telemetry stream, a heartbeat every
             10 s and a long poll of 20 s. The figures are the sidecar's.""",
         "sessions": "An idle session has an open stream and a waiting receive.",
+        "pods": """In `pods`, each worker has a sidecar of its own. A job's cost is what it adds to
+            that of the idle pods. The other side is one broker.""",
         "schedules": "The rows of `schedules` name the number of brokers, which sync each write.",
         "ids": "In `ids`, a flood has displaced the results, so the broker keeps only the ids.",
     },
