@@ -160,12 +160,12 @@ final class Batcher {
       putBack(batch);
       return;
     }
+    // An outage counts for the waiting calls too, or each batch would need its own timeout. They
+    // are taken first, because a caller who hears of the failure may at once make a new call.
+    List<Entry> waiting = error instanceof UnavailableException ? takeAll() : List.of();
     List<Entry> repeats = new ArrayList<>();
     batch.forEach(entry -> repeatOrEnd(entry, operation.onError(entry.item, error), repeats));
-    if (error instanceof UnavailableException) {
-      // An outage counts for the waiting calls too, or each batch would need its own timeout.
-      takeAll().forEach(entry -> repeatOrEnd(entry, error, repeats));
-    }
+    waiting.forEach(entry -> repeatOrEnd(entry, error, repeats));
     putBack(repeats);
   }
 

@@ -43,6 +43,7 @@ final class Connection {
   private final HttpClient http;
   private String namespace;
   private boolean isUsed;
+  private volatile boolean hasSucceeded;
 
   Connection(URI base, SSLContext tls, String authorization, String namespace, long timeoutMs) {
     this.base = base;
@@ -110,6 +111,7 @@ final class Connection {
       if (!answer.isObject()) {
         throw new IOException("the response is no JSON object");
       }
+      hasSucceeded = true;
       return answer;
     } catch (IOException error) {
       throw unreachable(error);
@@ -161,14 +163,15 @@ final class Connection {
     return new UnavailableException(message, cause instanceof ConnectException, cause);
   }
 
-  static WaybillException errorOf(int status, byte[] body) {
+  WaybillException errorOf(int status, byte[] body) {
     JsonNode error = Json.tree(new String(body, UTF_8)).path("error");
     if (error.path("retryable").isBoolean() && status != 500) {
       return errorOf(error);
     }
     String foreign = "status " + status + " is not from Waybill's port; check the endpoint";
     String message = error.path("message").asText(foreign);
-    if (status == 408 || status == 429 || status >= 500) {
+    // Once the endpoint has proved right, a proxy's 404 or 403 means that it has lost its route.
+    if (status == 408 || status == 429 || status >= 500 || (hasSucceeded && status != 413)) {
       return new UnavailableException(message, false, null);
     }
     String code = status == 413 ? "PAYLOAD_TOO_LARGE" : "UNEXPECTED_RESPONSE";

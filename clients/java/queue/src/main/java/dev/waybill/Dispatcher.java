@@ -103,6 +103,11 @@ final class Dispatcher implements Session.Owner {
   }
 
   @Override
+  public boolean isBusy() {
+    return slots.isBusy();
+  }
+
+  @Override
   public void onEvent(String event, JsonNode data) {
     if (event.equals("stop")) {
       stop(data.path("delivery").asText(), Stopped.Reason.of(data.path("reason").asText()));

@@ -109,7 +109,7 @@ final class EventStream {
   }
 
   /** Returns the body of a success, and throws the error of any other response. */
-  private static InputStream readHead(InputStream input) throws IOException {
+  private InputStream readHead(InputStream input) throws IOException {
     String first = requireLine(input);
     if (!first.matches("HTTP/1\\.\\d \\d{3}.*")) {
       throw new IOException("the response is not HTTP");
@@ -125,7 +125,7 @@ final class EventStream {
       }
     }
     if (status != 200) {
-      throw Connection.errorOf(status, body.readNBytes(length));
+      throw connection.errorOf(status, body.readNBytes(length));
     }
     return body;
   }

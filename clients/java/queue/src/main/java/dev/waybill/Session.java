@@ -30,6 +30,9 @@ final class Session {
   interface Owner {
     int stuckSlots();
 
+    /** Whether it has a job or an unanswered outcome. */
+    boolean isBusy();
+
     void onEvent(String event, JsonNode data);
 
     void onRefusal(RejectedException error);
@@ -37,6 +40,7 @@ final class Session {
 
   final String name = hostName() + "@" + Call.randomId().substring(16);
   private final int streamMs = Checks.variable(HEARTBEAT, 30_000, 1000, 3_600_000);
+  private final boolean hasPings = Checks.variable(HEARTBEAT, null) == null;
   private final List<RemoteQueue> queues;
   private final Connection connection;
   private final int concurrency;
@@ -69,12 +73,10 @@ final class Session {
       Threads.CALLS.execute(reader);
       // If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
       reader.needsSuccessor.await(readyMs, TimeUnit.MILLISECONDS);
-      if (reader.isReady) {
-        reader.needsSuccessor.await(holdMs - readyMs, TimeUnit.MILLISECONDS);
-      } else {
+      if (!reader.isReady) {
         isConnected = false;
       }
-      if (!reader.isPinged) {
+      if (!reader.isReady || !reader.awaitUrgency(holdMs)) {
         Thread.sleep(RETRY_MS);
       }
     }
@@ -150,18 +152,40 @@ final class Session {
   private final class Reader implements Runnable {
     final CountDownLatch needsSuccessor = new CountDownLatch(1);
     volatile boolean isReady;
-    volatile boolean isPinged;
+    private volatile boolean isPinged;
+    private final long openedAt = Threads.nowMs();
     private final Owner owner;
 
     Reader(Owner owner) {
       this.owner = owner;
     }
 
+    /**
+     * Waits until the stream has ended or has this age, and returns true if the next one is due
+     * sooner. A NAT may drop the connection silently, and the ping with it, so a worker with jobs
+     * does not wait for that.
+     */
+    boolean awaitUrgency(long holdMs) throws InterruptedException {
+      for (long ageMs = PING_MS / 2; hasPings && ageMs < holdMs; ageMs += PING_MS / 2) {
+        if (awaitSuccessor(ageMs)) {
+          return isPinged;
+        }
+        if (owner.isBusy()) {
+          return true;
+        }
+      }
+      return awaitSuccessor(holdMs) && isPinged;
+    }
+
+    private boolean awaitSuccessor(long ageMs) throws InterruptedException {
+      return needsSuccessor.await(openedAt + ageMs - Threads.nowMs(), TimeUnit.MILLISECONDS);
+    }
+
     @Override
     public void run() {
       ObjectNode body = body().put("session", name).put("forMs", streamMs);
       body.put("concurrency", concurrency).put("stuck", owner.stuckSlots());
-      if (Checks.variable(HEARTBEAT, null) == null) {
+      if (hasPings) {
         body.put("pingMs", PING_MS);
       }
       EventStream stream = new EventStream(connection);

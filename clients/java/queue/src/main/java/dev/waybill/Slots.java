@@ -109,6 +109,10 @@ final class Slots {
     return jobs.keySet().stream().filter(job -> jobs.get(job).compareTo(least) >= 0).toList();
   }
 
+  synchronized boolean isBusy() {
+    return !jobs.isEmpty() || unsettled > 0;
+  }
+
   /** Returns false if the drain has begun earlier. */
   synchronized boolean drain() {
     boolean isNew = !isDraining();
