@@ -1,5 +1,6 @@
 package dev.waybill;
 
+import java.lang.reflect.Type;
 import java.util.Objects;
 import java.util.function.UnaryOperator;
 
@@ -19,14 +20,14 @@ public final class JobFunction<A, R> {
 
   private final JobQueue queue;
   private final String name;
-  private final Class<A> argumentsType;
+  private final Type argumentsType;
   private final Class<R> resultType;
   private final UnaryOperator<Call<R>> defaults;
 
   JobFunction(
       JobQueue queue,
       String name,
-      Class<A> argumentsType,
+      Type argumentsType,
       Class<R> resultType,
       UnaryOperator<Call<R>> defaults) {
     this.queue = queue;

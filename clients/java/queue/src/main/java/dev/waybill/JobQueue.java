@@ -1,5 +1,6 @@
 package dev.waybill;
 
+import java.lang.reflect.Type;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
@@ -38,6 +39,11 @@ public final class JobQueue {
    * JSON value. {@code Void.class} stands for none.
    */
   public <A, R> JobFunction<A, R> job(String name, Class<A> arguments, Class<R> result) {
+    return job(name, (Type) arguments, result);
+  }
+
+  /** Declares a function whose arguments have a generic type, such as {@code Page<Video>}. */
+  public <A, R> JobFunction<A, R> job(String name, Type arguments, Class<R> result) {
     return new JobFunction<>(this, Checks.name(name), arguments, result, call -> call);
   }
 

@@ -2,11 +2,18 @@ package dev.waybill;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.JsonFactoryBuilder;
+import com.fasterxml.jackson.core.JsonGenerationException;
+import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.cfg.JsonNodeFeature;
 import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.node.TextNode;
@@ -16,15 +23,21 @@ import java.util.Locale;
 /** How arguments, results and checkpoints become JSON, and back. */
 final class Json {
   static final ObjectMapper MAPPER =
-      JsonMapper.builder()
+      JsonMapper.builder(new JsonFactoryBuilder().addDecorator(FiniteNumbers::new).build())
           .findAndAddModules()
           .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
           .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS)
           .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
           .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT)
           .enable(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
+          .enable(DeserializationFeature.FAIL_ON_NUMBERS_FOR_ENUMS)
           .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
           .build();
+
+  private static final ObjectReader EXACT =
+      MAPPER
+          .reader(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
+          .without(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES);
 
   private Json() {}
 
@@ -53,7 +66,7 @@ final class Json {
   /** A result or a checkpoint that is not JSON, as from a shell script, reads as a string. */
   static JsonNode tree(String text) {
     try {
-      JsonNode tree = MAPPER.readTree(text);
+      JsonNode tree = EXACT.readTree(text);
       return tree.isMissingNode() ? TextNode.valueOf(text) : tree;
     } catch (JsonProcessingException error) {
       return TextNode.valueOf(text);
@@ -62,7 +75,6 @@ final class Json {
 
   /** Reads a result or a checkpoint. Fields that newer code has added to it are ignored. */
   static <T> T read(String text, Class<T> type) {
-    // A tree would round a BigDecimal, so it only tells whether the text is JSON.
     JsonNode tree = tree(text);
     try {
       return MAPPER
@@ -79,5 +91,38 @@ final class Json {
   /** Replaces half of a surrogate pair, which the server would reject. */
   static String wellFormed(String text) {
     return new String(text.getBytes(UTF_8), UTF_8);
+  }
+
+  /** Jackson would write NaN and infinity as strings, which other languages would get as such. */
+  private static final class FiniteNumbers extends JsonGeneratorDelegate {
+    FiniteNumbers(JsonFactory unused, JsonGenerator generator) {
+      super(generator, false);
+    }
+
+    @Override
+    public void writeNumber(double number) throws IOException {
+      check(number);
+      super.writeNumber(number);
+    }
+
+    @Override
+    public void writeNumber(float number) throws IOException {
+      check(number);
+      super.writeNumber(number);
+    }
+
+    @Override
+    public void writeArray(double[] numbers, int offset, int length) throws IOException {
+      for (int index = offset; index < offset + length; index++) {
+        check(numbers[index]);
+      }
+      super.writeArray(numbers, offset, length);
+    }
+
+    private void check(double number) throws IOException {
+      if (!Double.isFinite(number)) {
+        throw new JsonGenerationException("it has " + number + "; use null instead", this);
+      }
+    }
   }
 }

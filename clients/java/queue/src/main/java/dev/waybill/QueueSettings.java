@@ -28,14 +28,12 @@ public final class QueueSettings {
 
   /** Sets the delay of the first retry, which doubles with each further one. */
   public QueueSettings retryDelay(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("retryDelayMs", Checks.milliseconds("retryDelay", time)));
+    return with("retryDelay", time);
   }
 
   /** Sets the longest delay of a retry. */
   public QueueSettings maxRetryDelay(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("maxRetryDelayMs", Checks.milliseconds("maxRetryDelay", time)));
+    return with("maxRetryDelay", time);
   }
 
   /** Shortens each delay by a random part of up to this percentage. */
@@ -45,32 +43,27 @@ public final class QueueSettings {
 
   /** Sets how long one attempt may take. */
   public QueueSettings jobTimeout(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("jobTimeoutMs", Checks.milliseconds("jobTimeout", time)));
+    return with("jobTimeout", time);
   }
 
   /** Sets how long an attempt may go without progress or a checkpoint. */
   public QueueSettings stallTimeout(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("stallTimeoutMs", Checks.milliseconds("stallTimeout", time)));
+    return with("stallTimeout", time);
   }
 
   /** Sets the time after which every waiting job expires. */
   public QueueSettings expireAfter(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("expireAfterMs", Checks.milliseconds("expireAfter", time)));
+    return with("expireAfter", time);
   }
 
   /** Sets how long a failed job stays. */
   public QueueSettings keepFailed(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("keepFailedMs", Checks.milliseconds("keepFailed", time)));
+    return with("keepFailed", time);
   }
 
   /** Sets how long a result stays at least, however short space is. */
   public QueueSettings keepResults(Duration time) {
-    return new QueueSettings(
-        fields.deepCopy().put("keepResultsMs", Checks.milliseconds("keepResults", time)));
+    return with("keepResults", time);
   }
 
   /** Sets how many jobs all workers together may run. */
@@ -101,5 +94,10 @@ public final class QueueSettings {
   /** Sets the same bound on their size. */
   public QueueSettings maxUnfinishedBytes(long count) {
     return new QueueSettings(fields.deepCopy().put("maxUnfinishedBytes", count));
+  }
+
+  private QueueSettings with(String setting, Duration time) {
+    return new QueueSettings(
+        fields.deepCopy().put(setting + "Ms", Checks.milliseconds(setting, time)));
   }
 }
