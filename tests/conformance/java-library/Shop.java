@@ -8,6 +8,8 @@ import dev.waybill.spring.WaybillOutbox;
 import io.micrometer.core.instrument.MeterRegistry;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
@@ -18,7 +20,9 @@ import org.springframework.boot.availability.ApplicationAvailabilityBean;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Lazy;
+import org.springframework.core.env.MapPropertySource;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.stereotype.Service;
@@ -55,6 +59,36 @@ public class Shop {
     }
   }
 
+  public record Page<T>(List<T> items) {}
+
+  public abstract static class Reader<T> {
+    abstract String nameOf(T item);
+
+    @Transactional
+    @WaybillJob(queue = "imports", cron = "${imports.cron:-}")
+    public String first(Page<T> page) {
+      return nameOf(page.items().get(0));
+    }
+  }
+
+  @Service
+  public static class UserReader extends Reader<Imports.User> {
+    @Override
+    String nameOf(Imports.User user) {
+      return user.name();
+    }
+  }
+
+  static class OwnClient {
+    @Bean
+    WaybillClient client() {
+      return WaybillClient.create();
+    }
+
+    @WaybillJob(queue = "own")
+    void greet() {}
+  }
+
   static class PlainArgument {
     @WaybillJob(queue = "mistakes")
     void greet(String name) {}
@@ -76,8 +110,15 @@ public class Shop {
   static ApplicationContext mistaken;
 
   static Object startWith(Class<?> bean) {
-    Class<?>[] beans = {WaybillAutoConfiguration.class, ApplicationAvailabilityBean.class, bean};
-    mistaken = new AnnotationConfigApplicationContext(beans);
+    return startWith(bean, Map.of());
+  }
+
+  static Object startWith(Class<?> bean, Map<String, Object> settings) {
+    var context = new AnnotationConfigApplicationContext();
+    context.getEnvironment().getPropertySources().addFirst(new MapPropertySource("own", settings));
+    context.register(bean, WaybillAutoConfiguration.class, ApplicationAvailabilityBean.class);
+    context.refresh();
+    mistaken = context;
     return "started";
   }
 
@@ -106,6 +147,7 @@ public class Shop {
       case "plain-argument" -> startWith(PlainArgument.class);
       case "early-return" -> startWith(EarlyReturn.class);
       case "cron-with-seconds" -> startWith(CronWithSeconds.class);
+      case "own-client" -> startWith(OwnClient.class, Map.of(words[1], words[2]));
       case "liveness" -> mistaken.getBean(ApplicationAvailability.class).getState(LivenessState.class);
       default ->
           context

@@ -100,6 +100,11 @@ def boot_jars(name: str, version: str, *others: str) -> list[Path]:
     return jars(f"{name}-{version}", dependencies, f"{BOOT}:spring-boot-starter-parent:{version}")
 
 
+def starter_jars() -> list[Path]:
+    """Returns the starter alone."""
+    return boot_jars("starter", BOOT_VERSIONS[0])
+
+
 def shop_jars(version: str) -> list[Path]:
     """Returns the starter with JDBC and Actuator."""
     starters = (f"{BOOT}:spring-boot-starter-{name}" for name in ("jdbc", "actuator"))
@@ -116,6 +121,7 @@ def fetch_all() -> None:
     """Makes every class path that the suite uses."""
     library_jars()
     jdbc_jars()
+    starter_jars()
     rocketmq_jars()
     for version in BOOT_VERSIONS:
         shop_jars(version)

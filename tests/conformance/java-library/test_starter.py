@@ -39,7 +39,8 @@ def test_an_application(folder, site, database, version):
     write(folder, "application.yaml", FILES["application.yaml"])
     words += ["shop.Shop", f"--spring.datasource.url={database.secret()['jdbc-uri']}"]
     words += ["--spring.lifecycle.timeout-per-shutdown-phase=10ms"]
-    shop = site.start(*words)
+    # A pod has variables with the starter's prefix that are none of its settings.
+    shop = site.start(*words, WAYBILL_QUEUE="mails", WAYBILL_SERVICE_PORT="8081")
 
     def users():
         return database.primary.sql("select name from users order by name").split()
@@ -64,6 +65,17 @@ def test_an_application(folder, site, database, version):
     assert (rejected["error"], rejected["attempts"], users()) == ("rejected", 1, ["ada", "bob"])
     assert shop.ask("count imports reject failed") == "1"
 
+    # An inherited method has the types of its bean, and the cron expression "-" is none.
+    first = site.send("imports", "first", items=[{"name": "ida"}])
+    assert site.reaches("imports", first, "succeeded")["result"] == '"ida"'
+    assert site.call("queues/imports/schedules")["schedules"] == []
+
+    # A misspelt setting ends the start. A right one also applies to the application's own client.
+    for key in ("waybill.concurency", "waybill.queues.own.retrys"):
+        assert shop.ask(f"own-client {key} 2") == "UnsatisfiedDependencyException"
+    assert shop.ask("own-client waybill.queues.own.retries 2") == "started"
+    assert site.read("queues/own")["settings"]["retries"] == 2
+
     # A method that cannot be a job ends the start, and a refused worker asks for a restart.
     assert shop.ask("plain-argument") == shop.ask("early-return") == "IllegalStateException"
     assert shop.ask("cron-with-seconds") == "started"
@@ -79,6 +91,14 @@ def test_an_application(folder, site, database, version):
     shop.wait()
     assert site.reaches("imports", slow, "succeeded")["attempts"] == 1
     assert users() == ["ada", "bob", "zoe"]
+
+
+def test_an_application_that_ends_with_its_refused_worker_reports_a_failure(folder, site):
+    jars = java_build.starter_jars()
+    bean = write(folder, "Mails.java", IMPORTS + FILES["Mails.java"])
+    words = java_build.compile_into(folder / "classes", jars, HERE / "Application.java", bean)
+    refused = site.start(*words, "shop.Application", "--waybill.queues.mails.job-timeout=1ms")
+    assert refused.wait() == 1 and "jobTimeoutMs is invalid" in refused.log.read_text()
 
 
 def test_a_listener_moves_to_the_starter_and_loses_no_message(folder, site):

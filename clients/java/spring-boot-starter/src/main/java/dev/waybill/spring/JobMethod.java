@@ -5,6 +5,7 @@ import dev.waybill.JobFunction;
 import dev.waybill.JobQueue;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
+import java.lang.reflect.Type;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.List;
@@ -12,7 +13,9 @@ import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.BeanUtils;
+import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.ReactiveAdapterRegistry;
+import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.util.ReflectionUtils;
@@ -21,11 +24,15 @@ import org.springframework.util.ReflectionUtils;
 final class JobMethod {
   private final Object bean;
   private final Method method;
-  private final Class<?> argumentsType;
+  private final Type argumentsType;
 
   JobMethod(Object bean, Method declared) {
-    List<Class<?>> others =
-        Arrays.stream(declared.getParameterTypes()).filter(type -> type != Job.class).toList();
+    // A method of a generic base class gets its types from the bean's class.
+    List<Type> others =
+        Arrays.stream(declared.getGenericParameterTypes())
+            .filter(type -> type != Job.class)
+            .map(type -> GenericTypeResolver.resolveType(type, AopUtils.getTargetClass(bean)))
+            .toList();
     if (others.size() > 1 || others.stream().anyMatch(JobMethod::isPlainValue)) {
       throw new IllegalStateException(
           declared + " cannot be a job; put all its arguments into one record");
@@ -58,7 +65,8 @@ final class JobMethod {
   }
 
   /** Arguments travel as one JSON object, which none of these types can take. */
-  private static boolean isPlainValue(Class<?> type) {
+  private static boolean isPlainValue(Type generic) {
+    Class<?> type = ResolvableType.forType(generic).toClass();
     return BeanUtils.isSimpleProperty(type)
         || type.isArray()
         || Collection.class.isAssignableFrom(type);

@@ -15,6 +15,7 @@ import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.MethodIntrospector;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.scheduling.annotation.Scheduled;
 
 /** Finds the methods with {@link WaybillJob}, also those of lazy beans. */
 final class JobMethods {
@@ -33,7 +34,7 @@ final class JobMethods {
             new JobMethod(beans.getBean(bean), method)
                 .handle(queue, name.isEmpty() ? method.getName() : name);
         String cron = beans.resolveEmbeddedValue(job.cron());
-        if (!cron.isEmpty()) {
+        if (!cron.isEmpty() && !cron.equals(Scheduled.CRON_DISABLED)) {
           ZoneId zone = ZoneId.of(beans.resolveEmbeddedValue(job.timezone()));
           queue.schedule(Schedule.cron(cron, function.call(null)).timezone(zone));
         }

@@ -21,7 +21,10 @@ public @interface WaybillJob {
   /** The name of the function. The default is that of the method. */
   String name() default "";
 
-  /** Also sends the job, without arguments, at these times. It has five fields, and no seconds. */
+  /**
+   * Also sends the job, without arguments, at these times. It has five fields, and no seconds. The
+   * value {@code -} turns it off.
+   */
   String cron() default "";
 
   /** The time zone of {@link #cron}. */

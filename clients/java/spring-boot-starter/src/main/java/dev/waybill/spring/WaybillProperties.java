@@ -28,7 +28,7 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  * @param stopTimeout the time for a job to end after its timeout or cancellation
  * @param queues the settings that each queue gets if it is new
  */
-@ConfigurationProperties("waybill")
+@ConfigurationProperties(prefix = "waybill", ignoreUnknownFields = false)
 record WaybillProperties(
     String endpoint,
     String accessKey,
@@ -92,7 +92,10 @@ record WaybillProperties(
     if (accessKey != null || secretKey != null) {
       builder.credentials(Objects.toString(accessKey, ""), Objects.toString(secretKey, ""));
     }
-    WaybillClient client = builder.build();
+    return withQueues(builder.build());
+  }
+
+  WaybillClient withQueues(WaybillClient client) {
     queues.forEach((name, queue) -> client.queue(name, queue.settings()));
     return client;
   }

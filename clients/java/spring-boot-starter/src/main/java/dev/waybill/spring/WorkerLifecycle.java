@@ -5,6 +5,7 @@ import dev.waybill.WaybillClient;
 import dev.waybill.WaybillException;
 import dev.waybill.Worker;
 import io.micrometer.observation.ObservationRegistry;
+import java.util.Optional;
 import java.util.Set;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
@@ -17,6 +18,8 @@ final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycl
   /** A status of Spring's health endpoint, and its cause. */
   record Health(String status, String worker) {}
 
+  private static final String WATCH = "waybill-watch";
+
   private final ConfigurableApplicationContext context;
   private final WaybillClient client;
   private final WaybillProperties properties;
@@ -27,7 +30,8 @@ final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycl
   WorkerLifecycle(
       ConfigurableApplicationContext context, WaybillClient client, WaybillProperties properties) {
     this.context = context;
-    this.client = client;
+    // An application may have defined the client itself.
+    this.client = properties.withQueues(client);
     this.properties = properties;
   }
 
@@ -49,7 +53,7 @@ final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycl
     failure = null;
     Worker started = properties.worker(queues.toArray(JobQueue[]::new)).start();
     worker = started;
-    new Thread(() -> watch(started), "waybill-watch").start();
+    new Thread(() -> watch(started), WATCH).start();
   }
 
   /** It blocks, because Spring gives a stop in the background only 30 s, and a job takes hours. */
@@ -80,12 +84,36 @@ final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycl
   /** A web server would outlive a failed worker, so its liveness probe must ask for a restart. */
   private void watch(Worker watched) {
     try {
-      watched.await();
-    } catch (WaybillException error) {
-      failure = error;
-      AvailabilityChangeEvent.publish(context, error, LivenessState.BROKEN);
+      try {
+        watched.await();
+      } catch (WaybillException error) {
+        failure = error;
+        AvailabilityChangeEvent.publish(context, error, LivenessState.BROKEN);
+        exitLast();
+      }
     } catch (InterruptedException error) {
       Thread.currentThread().interrupt();
     }
+  }
+
+  /**
+   * Without a web server, the JVM ends with its worker, and its status 0 would tell a supervisor
+   * that all is well. This changes only that status, and ends no JVM that would have gone on.
+   */
+  private void exitLast() throws InterruptedException {
+    for (Optional<Thread> other = otherThread(); other.isPresent(); other = otherThread()) {
+      other.get().join();
+    }
+    if (context.isActive() && failure != null) {
+      System.exit(1);
+    }
+  }
+
+  /** Returns a thread that keeps the JVM alive. DestroyJavaVM only waits for the others. */
+  private static Optional<Thread> otherThread() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> !thread.isDaemon() && !thread.getName().startsWith("DestroyJavaVM"))
+        .filter(thread -> !thread.getName().equals(WATCH))
+        .findAny();
   }
 }
