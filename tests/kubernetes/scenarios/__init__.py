@@ -10,5 +10,5 @@ from .brokers import safeguards  # noqa: F401
 from .long_jobs import setup, nodes, replicas, endings, outages, mistakes  # noqa: F401
 from .pools import under_keda  # noqa: F401
 from .long_jobs import alone  # noqa: F401
-from .pools import celery_pool, deletion, labelled, releases, shapes, teams, mesh, crossed  # noqa: F401
+from .pools import celery_pool, deletion, labelled, spring, releases, shapes, teams, mesh, crossed  # noqa: F401
 from . import outbox, measures, idle_queues, uninstall  # noqa: F401
