@@ -10,7 +10,7 @@ SOURCE = ROOT / "tests/kubernetes/scenarios/pools/workers/SpringWorker.java"
 
 
 def build() -> None:
-    sys.path.append(str(ROOT / "tests/conformance/java-library"))
+    sys.path += [str(ROOT / "tests"), str(ROOT / "tests/conformance/java-library")]
     import java_build
 
     jars = java_build.starter_jars()
