@@ -79,16 +79,6 @@ public class Shop {
     }
   }
 
-  static class OwnClient {
-    @Bean
-    WaybillClient client() {
-      return WaybillClient.create();
-    }
-
-    @WaybillJob(queue = "own")
-    void greet() {}
-  }
-
   static class PlainArgument {
     @WaybillJob(queue = "mistakes")
     void greet(String name) {}
@@ -166,4 +156,15 @@ public class Shop {
       return error.getClass().getSimpleName();
     }
   }
+}
+
+/** It stands outside Shop, because Spring would take a nested class for a part of that. */
+class OwnClient {
+  @Bean
+  WaybillClient client() {
+    return WaybillClient.create();
+  }
+
+  @WaybillJob(queue = "own")
+  void greet() {}
 }
