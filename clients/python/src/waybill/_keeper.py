@@ -76,7 +76,7 @@ class Keeping:
         transports = {endpoint: Transport(endpoint, is_blocking=False) for endpoint in endpoints}
         for session in self._order.sessions:
             transport = transports[session.endpoint]
-            if session.was_ready:
+            if session.is_proven:
                 transport.note_success()
             # A report names no queue, so the channel of any will do.
             queue = QueueSpec(session.queues[0])

@@ -12,8 +12,8 @@ class SessionOrder(msgspec.Struct):
     concurrency: int
     stream_ms: int
     ping_ms: int | None
-    # Whether an earlier keeper has had a stream of this session.
-    was_ready: bool = False
+    # Whether the worker has had a successful call at this endpoint.
+    is_proven: bool = False
 
 
 class KeeperOrder(msgspec.Struct):

@@ -61,7 +61,7 @@ class Session:
             concurrency=self._concurrency,
             stream_ms=self._stream_ms,
             ping_ms=None if os.environ.get("WAYBILL_HEARTBEAT_TIMEOUT_MS") else PING_MS,
-            was_ready=self.ready.is_set(),
+            is_proven=self.transport.is_proven,
         )
 
     async def receive(self, count: int, wait_s: float, only: str = "") -> list[Message]:

@@ -74,6 +74,10 @@ class Transport:
         self._warned_at = -math.inf
         self._has_responded = False
 
+    @property
+    def is_proven(self) -> bool:
+        return self.endpoint in proven
+
     def note_success(self) -> None:
         """The endpoint is right, so from now on a response that is not Waybill's is an outage."""
         proven.add(self.endpoint)
@@ -232,7 +236,7 @@ class Transport:
                 "check the endpoint, whose port is 8081 by default, and any proxy: "
                 f"{bytes(connection.body[:200])!r}"
             )
-            is_outage = self.endpoint in proven and connection.status not in TOO_LARGE
+            is_outage = self.is_proven and connection.status not in TOO_LARGE
             detail = {"code": "", "message": message, "status": connection.status}
             error = read_error(detail | {"retryable": is_outage})
         raise error
