@@ -15,6 +15,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -46,6 +47,7 @@ type connection struct {
 	secretKey string
 	tls       *tls.Config
 	transport *http.Transport
+	isProven  atomic.Bool // a call has succeeded, so the endpoint is right
 }
 
 func (o *ClientOptions) readVariables() error {
@@ -146,15 +148,16 @@ func (c *connection) try(ctx context.Context, call request, out any) error {
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
-		return responseError(response.StatusCode, body)
+		return responseError(response.StatusCode, body, c.isProven.Load())
 	}
-	if err == nil && out != nil {
-		// This fails if a proxy has cut the body short.
-		err = json.Unmarshal(body, out)
+	if err == nil {
+		// This fails if a proxy has cut the body short, or has sent a page of its own.
+		err = json.Unmarshal(body, cmp.Or(out, any(&struct{}{})))
 	}
 	if err != nil {
 		return c.explain(ctx, err)
 	}
+	c.isProven.Store(true)
 	return nil
 }
 
@@ -167,6 +170,9 @@ func (c *connection) explain(ctx context.Context, err error) error {
 		advice := "use a host that it names, and give its authority in WAYBILL_TLS_CA"
 		return fmt.Errorf("waybill: cannot verify the certificate of %s (%w); %s", c.url, err, advice)
 	}
+	// A NAT that has dropped one connection has dropped the idle ones too, and each of them would
+	// cost a further try its whole time.
+	c.transport.CloseIdleConnections()
 	advice := "check WAYBILL_ENDPOINT, or start a server with `waybill standalone`"
 	operation, ok := errors.AsType[*net.OpError](err)
 	return &outage{

@@ -1,6 +1,7 @@
 package waybill
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -63,7 +64,7 @@ func (f *failure) asError() error {
 		return nil
 	case f.Retryable || isTemporary(f.Status):
 		hadNoEffect := f.Reason == "QUEUE_FULL" || f.Code == "TOO_MANY_REQUESTS"
-		return &outage{cause: errors.New(f.Message), hadNoEffect: hadNoEffect}
+		return &outage{cause: errors.New(cmp.Or(f.Message, f.Code)), hadNoEffect: hadNoEffect}
 	case f.Status == 0:
 		// An older server rejects the fields that it lacks, and only newer ones state a status.
 		return serverTooOld()
@@ -79,13 +80,18 @@ func isTemporary(status int) bool {
 	return slices.Contains([]int{408, 429, 500, 502, 503, 504}, status)
 }
 
-func responseError(status int, body []byte) error {
+// responseError converts a refusal. Once the endpoint is proven, one that is not Waybill's is an
+// outage: an ingress responds with 404 while it has no route. Only a 413 would come again.
+func responseError(status int, body []byte, isProven bool) error {
 	var response struct{ Error failure }
 	if json.Unmarshal(body, &response) != nil || response.Error.Code == "" {
 		advice := "is not from Waybill's port for clients; check the endpoint"
 		message := fmt.Sprintf("status %d %s", status, advice)
 		response.Error = failure{Code: "UNEXPECTED_RESPONSE", Status: status, Message: message}
+		response.Error.Retryable = isProven && status != http.StatusRequestEntityTooLarge
 	}
+	// A gateway's error may have the form of Waybill's, without its field status.
+	response.Error.Retryable = response.Error.Retryable || isTemporary(status)
 	return response.Error.asError()
 }
 

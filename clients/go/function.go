@@ -89,7 +89,7 @@ func (f *Function[Args, Result]) Handle(run func(context.Context, *Job, Args) (R
 			if err != nil {
 				return nil, err
 			}
-			text, err := encode(result)
+			text, err := encodeExact(result)
 			if err != nil {
 				return nil, Fail(fmt.Errorf("the result cannot be stored: %w", err))
 			}
@@ -106,6 +106,9 @@ func decodeArguments[Args any](body string) (args Args, err error) {
 	strict.DisallowUnknownFields()
 	err = strict.Decode(&args)
 	if err == nil && strings.TrimSpace(body[strict.InputOffset():]) == "" {
+		if err := checkSurrogates(body, &args); err != nil {
+			return args, Fail(fmt.Errorf("invalid arguments: %w", err))
+		}
 		return args, nil
 	}
 	// An unknown field has no type of error, but is the only fault that a lenient decoder passes.

@@ -3,6 +3,7 @@ package waybill
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 )
 
@@ -75,6 +76,11 @@ func (c *Call[Result]) surround(
 	return surround(ctx, hooks, send, func(ctx context.Context) error {
 		job := c.message
 		job.Properties = send.properties()
+		for key, value := range send.Metadata {
+			if !isText(key, value) {
+				return fmt.Errorf("waybill: invalid metadata %q: %w", key, errInvalidText)
+			}
+		}
 		return store(ctx, job)
 	})
 }

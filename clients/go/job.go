@@ -3,6 +3,7 @@ package waybill
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -103,7 +104,7 @@ func (j *Job) Checkpoint(target any) error {
 // Save stores a durable checkpoint of up to 8 KiB of JSON, through any outage. It then returns a
 // [StopReason] if the job must stop. It takes no context, since a stopped job may still save.
 func (j *Job) Save(value any) error {
-	encoded, err := encode(value)
+	encoded, err := encodeExact(value)
 	if err != nil {
 		return fmt.Errorf("waybill: the checkpoint cannot be stored: %w", err)
 	}
@@ -116,6 +117,10 @@ func (j *Job) Save(value any) error {
 			return err
 		}
 		reason, err := j.reporter.send(j.delivery, "extend", report{Checkpoint: text})
+		if errors.Is(err, context.Canceled) {
+			// The worker has ended, and with it the job's lease.
+			return cmp.Or(j.stopped(), error(StopLost))
+		}
 		if err != nil {
 			return err
 		}

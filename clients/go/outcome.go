@@ -3,6 +3,7 @@ package waybill
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 )
 
@@ -64,7 +65,13 @@ type outcome struct {
 
 func nack(fields report) outcome { return outcome{"nack", fields} }
 
-func outcomeOfError(err error) outcome {
+func outcomeOfError(err error) (end outcome) {
+	// The search calls the error's own methods. Unwrap panics for a nil *os.PathError, for example.
+	defer func() {
+		if recover() != nil {
+			end = nack(report{Error: describe(err)})
+		}
+	}()
 	var fields report
 	if chosen, ok := errors.AsType[*verdict](err); ok {
 		fields = chosen.nack
@@ -90,6 +97,11 @@ func outcomeOfStop(reason StopReason) outcome {
 func describe(err error) string {
 	// Unlike a call of Error, this survives a nil pointer in the interface.
 	text := fmt.Sprintf("%+v", err)
+	if value := reflect.ValueOf(err); value.Kind() == reflect.Pointer && value.IsNil() {
+		text = fmt.Sprintf("the error is a nil %T; return a plain nil for a success", err)
+	} else if text == "" {
+		text = fmt.Sprintf("%T without a message", err)
+	}
 	if len(text) > 2*errorEndBytes {
 		return text[:errorEndBytes] + " … " + text[len(text)-errorEndBytes:]
 	}

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 )
 
 const (
@@ -66,7 +65,7 @@ type Call[Result any] struct {
 // Call describes a job for [Gather], and sends nothing. Gather reports invalid arguments.
 func (f *Function[Args, Result]) Call(args Args) Call[Result] {
 	call := Call[Result]{queue: f.queue, message: f.template, metadata: f.metadata}
-	body, err := encode(args)
+	body, err := encodeExact(args)
 	call.message.Body = string(body)
 	if call.message.Body == "null" {
 		call.message.Body = "{}" // a nil map or pointer
@@ -77,6 +76,8 @@ func (f *Function[Args, Result]) Call(args Args) Call[Result] {
 		call.err = fmt.Errorf("waybill: the arguments of %s cannot be sent: %w", name, err)
 	case !isObject(call.message.Body):
 		call.err = fmt.Errorf("waybill: the arguments of %s must be a struct or a map", name)
+	case !isText(f.template.UniqueKey, f.template.MessageGroup, f.template.Tenant):
+		call.err = fmt.Errorf("waybill: invalid UniqueKey, OrderKey or Tenant: %w", errInvalidText)
 	case orZero(f.template.Priority) > priorityMax:
 		// The server would take it as the most urgent, while other queues mean the opposite by it.
 		call.err = errors.New("waybill: a priority must be from 0 to 9, and higher ones go first")
@@ -97,8 +98,8 @@ func (c *Call[Result]) checkUnnamed() error {
 
 // checkID keeps an invalid id out of the requests that several callers share.
 func checkID(id string) error {
-	isText := utf8.ValidString(id) && !strings.ContainsFunc(id, unicode.IsControl)
-	if isText && strings.TrimSpace(id) != "" && len(id) <= idBytesMax {
+	isPrintable := isText(id) && !strings.ContainsFunc(id, unicode.IsControl)
+	if isPrintable && strings.TrimSpace(id) != "" && len(id) <= idBytesMax {
 		return nil
 	}
 	return fmt.Errorf("waybill: a job's id must have 1 to %d bytes of printable text", idBytesMax)

@@ -94,7 +94,10 @@ func (s *session) openQueues(ctx context.Context) error {
 }
 
 // hold keeps a stream open until the context ends, and returns when all its streams have ended.
-func (s *session) hold(ctx context.Context, onEvent func(event), onRejection func(error)) {
+func (s *session) hold(
+	ctx context.Context, hadJobsSince func(time.Time) bool,
+	onEvent func(event), onRejection func(error),
+) {
 	var streams sync.WaitGroup
 	defer streams.Wait()
 	// The next stream overlaps the last third of this one.
@@ -121,13 +124,20 @@ func (s *session) hold(ctx context.Context, onEvent func(event), onRejection fun
 				onRejection(err)
 			}
 		})
-		select {
-		case <-pinged:
-			continue
-		case <-due.C:
-		case <-ended:
+		// A connection that a NAT drops silently loses its ping. Without pings, looks never ticks.
+		looks := time.Tick(time.Duration(s.terms.PingMs) * time.Millisecond / 2)
+		for isDue := false; !isDue; {
+			isDue = true
+			select {
+			case <-pinged:
+			case <-looks:
+				isDue = hadJobsSince(began)
+			case <-due.C:
+				sleep(ctx, reopenPause)
+			case <-ended:
+				sleep(ctx, reopenPause)
+			}
 		}
-		sleep(ctx, reopenPause)
 	}
 }
 

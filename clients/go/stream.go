@@ -66,7 +66,7 @@ func (c *connection) readStream(
 	}
 	if response.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(io.LimitReader(response.Body, errorBytesMax))
-		return responseError(response.StatusCode, body)
+		return responseError(response.StatusCode, body, c.isProven.Load())
 	}
 
 	var next event

@@ -43,7 +43,7 @@ func Work(ctx context.Context, options *WorkOptions, queues ...*Queue) error {
 	defer context.AfterFunc(ctx, w.drain)()
 	if ctx.Err() == nil && w.start() {
 		var streams sync.WaitGroup
-		streams.Go(func() { w.session.hold(w.life, w.onEvent, w.fail) })
+		streams.Go(func() { w.session.hold(w.life, w.hadJobsSince, w.onEvent, w.fail) })
 		<-w.life.Done()
 		streams.Wait()
 		w.session.close()
@@ -141,6 +141,13 @@ func (w *worker) onEvent(next event) {
 	case "ending":
 		w.after(time.Duration(next.InMs)*time.Millisecond-stopBeforeEnd, w.shutDown)
 	}
+}
+
+// hadJobsSince says whether the server may have sent a ping since this time.
+func (w *worker) hadJobsSince(since time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.slots)+w.unsettled > 0 || w.settledAt.After(since)
 }
 
 // after runs an action later, unless the worker ends first.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math"
 	"net/http"
 	"net/http/httptest"
@@ -30,12 +31,15 @@ func (*explosive) UnmarshalJSON([]byte) error { panic("in the decoder") }
 func TestNoJobEndsItsWorker(t *testing.T) {
 	queue := newQueue()
 	faults := map[string]func(*waybill.Job) (any, error){
-		"runtime.Goexit":           func(*waybill.Job) (any, error) { runtime.Goexit(); return nil, nil },
-		"work_test.go":             func(*waybill.Job) (any, error) { panic(nil) },
-		"<nil>":                    func(*waybill.Job) (any, error) { return nil, (*waybill.RejectedError)(nil) },
-		"result cannot be stored":  func(*waybill.Job) (any, error) { return math.NaN(), nil },
-		"outcome cannot be stored": func(*waybill.Job) (any, error) { return nil, waybill.Snooze(math.MaxInt64) },
-		"checkpoint":               func(job *waybill.Job) (any, error) { return nil, job.Save(strings.Repeat("x", 9000)) },
+		"runtime.Goexit":             func(*waybill.Job) (any, error) { runtime.Goexit(); return nil, nil },
+		"work_test.go":               func(*waybill.Job) (any, error) { panic(nil) },
+		"nil *waybill.RejectedError": func(*waybill.Job) (any, error) { return nil, (*waybill.RejectedError)(nil) },
+		"nil *fs.PathError":          func(*waybill.Job) (any, error) { return nil, (*fs.PathError)(nil) },
+		"without a message":          func(*waybill.Job) (any, error) { return nil, errors.New("") },
+		"not valid UTF-8":            func(*waybill.Job) (any, error) { return "\xff", nil },
+		"result cannot be stored":    func(*waybill.Job) (any, error) { return math.NaN(), nil },
+		"outcome cannot be stored":   func(*waybill.Job) (any, error) { return nil, waybill.Snooze(math.MaxInt64) },
+		"checkpoint":                 func(job *waybill.Job) (any, error) { return nil, job.Save(strings.Repeat("x", 9000)) },
 		"the end": func(*waybill.Job) (any, error) {
 			return nil, errors.New(strings.Repeat("\xff", 20<<20) + "the end")
 		},

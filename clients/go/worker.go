@@ -50,6 +50,7 @@ type worker struct {
 	receives   int                   // in flight
 	reserved   int                   // the slots for which they ask
 	unsettled  int                   // outcomes in flight
+	settledAt  time.Time             // when the last one was answered
 	lastAck    <-chan struct{}       // closes when it is answered
 	earlyStops map[string]StopReason // by delivery, since a stop can overtake its job
 	failure    error
@@ -202,6 +203,7 @@ func (w *worker) report(job *delivery, end outcome) <-chan struct{} {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.unsettled--
+		w.settledAt = time.Now()
 		w.plan()
 	}()
 	return answered
