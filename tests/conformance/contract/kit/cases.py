@@ -346,6 +346,28 @@ def server_away(trial):
 
 
 @case
+def foreign_responses(trial):
+    """After one successful call, a proxy's own response is an outage, except for 413."""
+    trial.create()
+    caller = trial.caller()
+    trial.proxy.plan("refuse", "/queues/", status=404)
+    assert caller.send().get("error") == "rejected", "a wrong endpoint was not reported"
+    job = caller.send()["id"]
+    fault = trial.proxy.plan("refuse", "/groups/", status=404)
+    assert caller.ask("status", id=job).get("state") and fault.has_struck, "a page ended a call"
+    trial.proxy.plan("refuse", "/messages", status=413)
+    assert caller.send().get("error") == "rejected", "a send that is too large was repeated"
+
+    calls = ("/messages", "/sessions", "/receive", "/extend", "/nack", "/ack")
+    faults = [trial.proxy.plan("refuse", call, status=it) for call in calls for it in (404, 403)]
+    sent = caller.send("save", "error", value="saved")
+    assert "id" in sent, "a page ended a send"
+    worker = trial.work()
+    assert trial.result(sent["id"]) == "saved" and trial.attempts(sent["id"]) == [1, 2]
+    assert worker.poll() is None and all(fault.has_struck for fault in faults)
+
+
+@case
 def users_and_tls(trial):
     """The variables give a sender and a worker their user, their namespace and an authority."""
     certificate, key, users = (trial.folder / name for name in ("tls.crt", "tls.key", "users.yaml"))

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from forwarder import CHUNK, Forwarder
 
 REQUEST_LINE = re.compile(rb"[A-Z]+ (/\S*) HTTP/1\.1\r\n")
-BAD_GATEWAY = b"HTTP/1.1 502 Bad Gateway\r\nconnection: close\r\ncontent-length: 6\r\n\r\n<html>"
+PAGE = b"HTTP/1.1 %d Refused\r\nconnection: close\r\ncontent-length: 6\r\n\r\n<html>"
 
 
 @dataclass
@@ -18,6 +18,7 @@ class Fault:
     kind: str  # "refuse" and "lose request" keep it from the server; or "lose response", "delay"
     call: bytes
     marker: bytes = b""
+    status: int = 502  # of the page with which the proxy refuses
     has_struck: bool = False
     release: threading.Event = field(default_factory=threading.Event)  # ends a delay
 
@@ -28,8 +29,8 @@ class Proxy(Forwarder):
         self.requests, self.responses = bytearray(), bytearray()
         super().__init__(address, target)
 
-    def plan(self, kind, call, marker=""):
-        fault = Fault(kind, call.encode(), marker.encode())
+    def plan(self, kind, call, marker="", status=502):
+        fault = Fault(kind, call.encode(), marker.encode(), status)
         self.faults.append(fault)
         return fault
 
@@ -54,7 +55,7 @@ class Proxy(Forwarder):
         self.paths[pair] = line[1]
         fault = self._strike(("refuse", "lose request"), pair, data)
         if fault and fault.kind == "refuse":
-            pair[0].sendall(BAD_GATEWAY)
+            pair[0].sendall(PAGE % fault.status)
         return not fault
 
     def _passes_response(self, pair, data):

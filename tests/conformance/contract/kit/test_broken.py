@@ -53,6 +53,9 @@ FAULTS = {
     "counts-a-snooze": Fault(
         "outcomes", "used an attempt", "outcome.go", "Count: new(false), ", ""
     ),
+    "believes-a-proxy": Fault(
+        "foreign_responses", "ended a call", "connection.go", "c.isProven.Store(true)", ""
+    ),
     "leaves-its-session": Fault("idle_exit", "not closed", "work.go", "w.session.close()", ""),
 }
 
