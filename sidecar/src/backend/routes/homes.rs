@@ -12,6 +12,12 @@ use crate::backend::error::BackendError;
 pub(super) fn narrow(found: &mut Vec<TopicRouteData>, placement: &Placement) -> bool {
     for route in found.iter_mut() {
         route.queue_datas.retain(|queues| placement.includes(&queues.broker_name));
+        // A broker that has yet to learn of the move still offers its queues.
+        for queues in &mut route.queue_datas {
+            if !placement.is_served_by(&queues.broker_name) {
+                queues.perm = 0;
+            }
+        }
         route.broker_datas.retain(|broker| placement.includes(&broker.broker_name));
     }
     found.retain(|route| !route.broker_datas.is_empty());
