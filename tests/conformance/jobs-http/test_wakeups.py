@@ -17,7 +17,7 @@ from caller import Caller, Cluster, Queue
 from harness import LIMIT_S
 from harness.waiting import until
 from test_homes import requests
-from test_queues import JobQueue, Peers
+from test_queues import FIRST_USE, JobQueue, Peers
 from test_sessions import Stream
 
 PODS = 12
@@ -89,7 +89,7 @@ def total(cluster: Cluster) -> int:
 
 @pytest.fixture
 def cluster(stack: contextlib.ExitStack, folder: Any) -> Cluster:
-    return Peers(stack, folder)
+    return Peers(stack, folder, **FIRST_USE)
 
 
 def test_a_job_costs_the_same_with_two_sidecars_and_with_twelve(cluster: Cluster) -> None:
