@@ -5,20 +5,19 @@ mod backup;
 mod joins;
 mod output;
 mod peers;
+mod transactions;
 
 use crate::support::{Got, Rig};
 use serde_json::{Value, json};
-use waybill_protocol::message::{
-    BatchItem, StoredMessage, encode_batch, offset_of_msg_id, properties, sys_flag,
-};
+use waybill_protocol::message::{BatchItem, StoredMessage, encode_batch, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
     BatchChangeInvisibleTimeRequestHeader, BitSet, ChangeInvisibleTimeRequestHeader,
     ChangeInvisibleTimeResponseHeader, Command, ConsumerData, ConsumerSendMsgBackRequestHeader,
-    CreateTopicRequestHeader, EndTransactionRequestHeader, HeartbeatData, MessageQueue,
-    PopMessageResponseHeader, ProducerData, SendMessageRequestHeader, SendMessageResponseHeader,
-    SubscriptionGroupConfig, Treatment, UNIQUE_KEY_QUERY, VouchBody, queue_table, requests,
+    CreateTopicRequestHeader, HeartbeatData, MessageQueue, PopMessageResponseHeader, ProducerData,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig, Treatment,
+    UNIQUE_KEY_QUERY, VouchBody, queue_table, requests,
 };
 
 /// Every request added to `dispatch` needs a case here.
@@ -50,7 +49,7 @@ async fn row(code: i32) -> bool {
             send(&rig, code).await
         }
         request::CONSUMER_SEND_MSG_BACK => send_back(&rig, &got[0]).await,
-        request::END_TRANSACTION => end_transaction(&rig).await,
+        request::END_TRANSACTION => transactions::case(&rig).await,
         request::RECALL_MESSAGE => recall(&rig).await,
         request::POP_MESSAGE => pop(&rig).await,
         request::NOTIFICATION => {
@@ -571,31 +570,4 @@ async fn batch_change(rig: &Rig, got: &[Got]) {
     assert_eq!(answer["entries"], expected);
     rig.clock.advance(60_000);
     assert_eq!(rig.drain_ids("g", "t").await, [got[1].id(), got[2].id()]);
-}
-
-async fn end_transaction(rig: &Rig) {
-    let plain = Rig::send_command("t", "half", None, "half");
-    let header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
-    let header = SendMessageRequestHeader { sys_flag: sys_flag::TRANSACTION_PREPARED, ..header };
-    let half =
-        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
-    let sent: SendMessageResponseHeader = rig.ok(half).await.header().unwrap();
-    assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "the half message is invisible");
-    let position = offset_of_msg_id(&sent.msg_id).unwrap();
-    let end = |flag: i32| {
-        Command::request(request::END_TRANSACTION).with_header(&EndTransactionRequestHeader {
-            producer_group: "p".into(),
-            tran_state_table_offset: sent.queue_offset,
-            commit_log_offset: position,
-            commit_or_rollback: flag,
-            msg_id: "half".into(),
-            ..Default::default()
-        })
-    };
-    rig.ok(end(sys_flag::TRANSACTION_COMMIT)).await;
-    assert_eq!(rig.pop("g", "t", 32, 60_000).await[0].id(), "half");
-    assert_eq!(
-        rig.call(end(sys_flag::TRANSACTION_ROLLBACK)).await.code,
-        response::ILLEGAL_OPERATION
-    );
 }

@@ -139,7 +139,8 @@ def expect_kept_out(team: Team, other: Team) -> int:
         expect(other.refuses(team.keys(), path, body), f"{team.namespace} may call {path}")
     # One call each, since ten wrong keys for one user would slow down that user's right key too.
     for keys in tries:
-        expect(other.refuses(keys, f"{jobs}/jobs?state=running"), f"the proxy lists the jobs for {keys[0]}")
+        is_refused = other.refuses(keys, f"{jobs}/jobs?state=running")
+        expect(is_refused, f"the proxy lists the jobs for {keys[0]}")
         expect(not other.broker_accepts(keys), f"the broker shows the queue to {keys[0]}")
     return len(tries)
 
