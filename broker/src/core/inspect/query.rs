@@ -14,6 +14,7 @@ use waybill_protocol::message::{
 
 use super::Inspector;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
+use crate::core::state::create::is_hidden;
 use crate::core::state::positions::{CHUNK, Match, StoredAt};
 use crate::error::BrokerError;
 use crate::limits;
@@ -123,6 +124,9 @@ impl Inspector {
         look_max: usize,
     ) -> Result<QueryAnswer, BrokerError> {
         let topic = self.state.topic(&query.topic)?;
+        if is_hidden(&query.topic) {
+            return Ok(QueryAnswer::default());
+        }
         if let MessageSelector::Id(id) = &query.wanted
             && let Some((_, location, payload)) =
                 self.by_message_id(id).await?.filter(|(found, ..)| found.id == topic.id)

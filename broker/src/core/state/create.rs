@@ -28,6 +28,11 @@ pub(in crate::core) const BENCHMARK_TOPIC: &str = "BenchmarkTest";
 /// From this many topics on, the log warns of every thousandth that a first send creates.
 const MANY_TOPICS: usize = 10_000;
 
+/// Returns whether a topic holds data of other topics' jobs, which its permissions cannot guard.
+pub(in crate::core) fn is_hidden(topic: &str) -> bool {
+    [JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].contains(&topic)
+}
+
 impl State {
     /// Returns a topic, creating it on first use if that is enabled.
     ///
@@ -120,7 +125,7 @@ impl State {
         &self,
         fresh: TopicConfig,
     ) -> Result<Arc<TopicInfo>, BrokerError> {
-        if ![JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].contains(&fresh.topic_name.as_str()) {
+        if !is_hidden(&fresh.topic_name) {
             check_topic_name(&fresh.topic_name)?;
         }
         self.store.admit(Admit::State)?;

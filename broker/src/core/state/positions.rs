@@ -6,6 +6,7 @@ use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, properties};
 
 use super::State;
+use super::create::is_hidden;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -54,7 +55,8 @@ impl State {
         let is_indexed = self.store.is_indexed(None);
         let Some((payload, location)) = self.located(position).await? else { return Ok(None) };
         let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { return Ok(None) };
-        let Some(topic) = self.catalog.topic(&message.topic) else { return Ok(None) };
+        let topic = self.catalog.topic(&message.topic);
+        let Some(topic) = topic.filter(|_| !is_hidden(&message.topic)) else { return Ok(None) };
         let location = match location {
             None if !is_indexed => self.scan_for(&topic, &message, position).await?,
             location => location.filter(|location| location.queue().topic == topic.id),

@@ -86,6 +86,33 @@ async fn a_write_and_the_end_each_wake_a_reader() {
 }
 
 #[tokio::test]
+async fn no_lookup_by_position_shows_output() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    assert_eq!(write(&rig, &got, 0, "secret").await, None);
+    let first = got.message.physical_offset;
+    let mut found = Vec::new();
+    for position in first..first + 4_096 {
+        let code = waybill_protocol::remoting::codes::request::VIEW_MESSAGE_BY_ID;
+        let answer = rig.call(command(code, &[("offset", &position.to_string())])).await;
+        found.extend_from_slice(&answer.body);
+    }
+    assert!(!found.is_empty(), "the job itself can be viewed");
+    assert!(!String::from_utf8_lossy(&found).contains("secret"));
+}
+
+#[tokio::test]
+async fn a_writer_that_always_starts_at_zero_has_the_same_limit() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    let text = "x".repeat(32 * 1024);
+    for _ in 0..DELIVERY_BYTES_MAX / text.len() as u64 {
+        assert_eq!(write(&rig, &got, 0, &text).await, None);
+    }
+    assert!(write(&rig, &got, 0, &text).await.is_some());
+}
+
+#[tokio::test]
 async fn text_beyond_the_limit_leaves_a_gap_and_the_job_succeeds() {
     let rig = rig(&[], &["a"]).await;
     let got = next(&rig).await;

@@ -1,5 +1,7 @@
 //! Stores the text of a delivery, if that is the job's latest and there is space.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::warn;
@@ -20,6 +22,8 @@ use crate::rows::output::{self, Chunk, JOB, OUTPUT_TOPIC};
 const CHUNK_BYTES: u64 = 16 * 1024;
 /// The age at which a measurement of the space is repeated. Writes are deducted meanwhile.
 const MEASURED_MS: i64 = 1_000;
+/// The number of deliveries whose bytes are counted. The count then begins anew.
+const WRITERS_MAX: usize = 16_384;
 
 /// What the writers of output share.
 #[derive(Default)]
@@ -30,6 +34,8 @@ pub(super) struct Account {
     total: u64,
     /// The offset and the total of the oldest stored chunk, as last read.
     oldest: Option<(u64, u64)>,
+    /// The kept bytes by job and pop time, since a writer may state any position.
+    kept: HashMap<(String, i64), u64>,
     refusals: LogLimiter,
 }
 
@@ -67,7 +73,13 @@ impl Manager {
 
         let mut account = self.output.account.lock().await;
         self.measure_output(&mut account, output_topic).await?;
-        let (kept, refusal) = account.budget.admit(write.from, &write.text);
+        if account.kept.len() >= WRITERS_MAX {
+            account.kept.clear();
+        }
+        let budget = account.budget;
+        let earlier = account.kept.entry((job.clone(), write.pop_time)).or_default();
+        let (kept, refusal) = budget.admit(write.from.max(*earlier), &write.text);
+        *earlier += kept.len() as u64;
         let mut pieces = split(write.from, kept);
         if let Some(reason) = &refusal {
             if account.budget.admits_gap() {
