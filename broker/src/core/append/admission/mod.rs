@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
+use waybill_protocol::group_settings::KEEP_RESULTS;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::internal::unfinished::{DEPTH, MAX_BYTES, MAX_JOBS};
@@ -130,7 +131,16 @@ impl Appender {
 
     #[inline]
     fn shares_full_log(&self, topic: &TopicInfo) -> bool {
-        self.is_at_limit() && keeps_unfinished(&topic.config)
+        self.is_at_limit() && (keeps_unfinished(&topic.config) || self.pins_results(topic))
+    }
+
+    /// The results of a plain topic's group would otherwise grow until every queue is refused.
+    #[cold]
+    fn pins_results(&self, topic: &TopicInfo) -> bool {
+        self.state.topic_queues(topic.id).group_topics().iter().any(|group_topic| {
+            let group = self.state.catalog.group(&group_topic.group_name);
+            group.is_some_and(|group| KEEP_RESULTS.number(&group.config.attributes).is_some())
+        })
     }
 
     /// Returns whether sends may be refused until pinned messages are released.
