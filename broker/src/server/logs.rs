@@ -45,6 +45,8 @@ const ALWAYS_SERVED: [i32; 10] = [
 /// The body of the request and of its response.
 #[derive(Serialize, Deserialize)]
 struct Greeting {
+    /// Two clusters may have brokers of one name, and a stale address may lead to the other.
+    cluster: String,
     broker: String,
     log: OwnLog,
     /// The log that the sender remembers for the receiver, if it knows who that is.
@@ -55,6 +57,11 @@ struct Greeting {
 impl JsonBody for Greeting {}
 
 impl Greeting {
+    fn of(broker: &Broker, yours: Option<LogRecord>) -> Self {
+        let cluster = broker.effective_config().broker_cluster_name.clone();
+        Self { cluster, broker: broker.name().to_owned(), log: broker.identity.own(), yours }
+    }
+
     fn apply(&self, own_name: &str, row: &mut LogsRow) {
         // `clusterBrokers` may list the broker itself.
         if self.broker == own_name || self.broker.len() > NAME_BYTES_MAX {
@@ -91,13 +98,16 @@ async fn hear(broker: &Broker, greeting: &Greeting) -> Greeting {
     {
         warn!(%error, peer = greeting.broker, "cannot store the id of a peer's log");
     }
-    Greeting { broker: broker.name().to_owned(), log: broker.identity.own(), yours }
+    Greeting::of(broker, yours)
 }
 
 /// SHARE_LOGS.
 pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
     bounded_body(command)?;
     let greeting: Greeting = command.json()?;
+    if greeting.cluster != broker.effective_config().broker_cluster_name {
+        return Err(BrokerError::InvalidParameter("this broker is of another cluster".into()));
+    }
     Ok(ok_json(&hear(broker, &greeting).await))
 }
 
@@ -129,8 +139,7 @@ async fn call(broker: &Broker, address: &str, greeting: &Greeting) -> Option<Com
 }
 
 async fn greet(broker: &Broker, address: &str) -> Contact {
-    let first =
-        Greeting { broker: broker.name().to_owned(), log: broker.identity.own(), yours: None };
+    let first = Greeting::of(broker, None);
     let Some(answer) = call(broker, address, &first).await else { return Contact::Silent };
     if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
         return Contact::Older;

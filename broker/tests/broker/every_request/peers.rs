@@ -23,7 +23,12 @@ pub(super) async fn homes(rig: &Rig) {
 
 pub(super) async fn logs(rig: &Rig) {
     let lost = "00000000000000a1";
-    let greeting = json!({"broker": "b", "log": {"id": "00000000000000b1"}, "yours": {"id": lost}});
+    let log = json!({"id": "00000000000000b1"});
+    let mut greeting =
+        json!({"cluster": "other", "broker": "b", "log": log, "yours": {"id": lost}});
+    let foreign = Command::request(own::SHARE_LOGS).with_body(greeting.to_string());
+    assert_ne!(rig.call(foreign).await.code, 0, "a namesake in another cluster has another log");
+    greeting["cluster"] = json!("DefaultCluster");
     let share = Command::request(own::SHARE_LOGS).with_body(greeting.to_string());
     let answer = super::body(&rig.ok(share.clone()).await);
     assert_eq!(answer["yours"], greeting["log"]);
