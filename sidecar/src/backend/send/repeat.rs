@@ -33,7 +33,7 @@ impl MessageService {
             && self.inner.topics.peek(topic).is_some_and(|known| is_queue_topic(&known.attributes))
     }
 
-    /// Awaits the `first` try of a request, and repeats that if the outcome is unknown.
+    /// Awaits the `first` try of a request, and repeats that if it times out.
     pub(crate) async fn repeat_after(
         &self,
         first: impl Future<Output = Result<SendResult, BackendError>>,
@@ -41,8 +41,9 @@ impl MessageService {
     ) -> Result<SendResult, BackendError> {
         let exact_until = Instant::now() + EXACT_TIME;
         let doubt = match first.await {
-            Err(doubt @ (BackendError::Timeout | BackendError::Unavailable(_))) => doubt,
-            certain => return certain,
+            Err(doubt @ BackendError::Timeout) => doubt,
+            // A broker that has crashed is soon back, and the library's repeat then finds the job.
+            other => return other,
         };
         request.timeout = request.timeout.saturating_add(CHECK_TIME);
         loop {
