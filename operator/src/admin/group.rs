@@ -52,7 +52,7 @@ impl GroupSettings {
         let existing = if self.is_job_queue {
             let parts = job_queue::find_placed(broker, &self.name, self.orderly).await?;
             site = Site::of(&parts);
-            version = Some(parts.next_version(waybill_ops::clock::now_ms()));
+            version = parts.next_version(waybill_ops::clock::now_ms());
             parts.group
         } else {
             broker.ask(groups::find(&self.name)).await?

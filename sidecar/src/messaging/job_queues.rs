@@ -232,7 +232,7 @@ impl Messaging {
             stated_by_code(&queue.group, settings, Intent::Update)?;
             holders.push(broker);
         }
-        let version = Some(joined.next_version(self.clock.now_ms()));
+        let version = joined.next_version(self.clock.now_ms());
         for broker in &holders {
             definition = self.state_at(broker, name, settings, Intent::Update, version).await?;
         }

@@ -94,7 +94,7 @@ impl Change<'_> {
         self.apply(&mut wanted.group)?;
         warn_of_peers(&found, format);
         let next = joined.next_version(waybill_ops::clock::now_ms());
-        let version = if is_for_cluster() { Some(next) } else { None };
+        let version = if is_for_cluster() { next } else { None };
         let mut has_changed = false;
         for (done, Holder { broker, parts }) in holders.into_iter().enumerate() {
             // A broker that the queue is leaving may have handed its part over already.

@@ -262,8 +262,9 @@ impl Parts {
 
     /// Returns the version for a change of the settings at all brokers.
     #[must_use]
-    pub fn next_version(&self, now_ms: i64) -> SettingsVersion {
-        self.settings_version.unwrap_or_default().next(now_ms)
+    pub fn next_version(&self, now_ms: i64) -> Option<SettingsVersion> {
+        // An older broker keeps no version, so this one would undo its later changes at its upgrade.
+        Some(self.settings_version?.next(now_ms))
     }
 
     /// Returns whether there is a topic or a group.
