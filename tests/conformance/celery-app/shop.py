@@ -251,5 +251,23 @@ def paged(self):
     return self.replace(resume.s("replacement"))
 
 
+@shared_task
+def talk(end):
+    job = waybill.celery.current()
+    job.write("first\n")
+    time.sleep(0.05)  # The next text waits for the pause between two calls.
+    job.write("last\n")
+    if end == "fail":
+        raise KeyError(end)
+    if end == "reject":
+        raise Reject(requeue=False)
+
+
+def sign_off(task, **_):
+    if task.name == talk.name:
+        waybill.celery.current().write("bye\n")
+
+
 if "SHOP" in os.environ:
     app = create(**json.loads(os.environ["SHOP"]))
+    signals.task_postrun.connect(sign_off)  # after `setup`, as in most applications

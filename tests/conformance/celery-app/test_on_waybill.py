@@ -83,6 +83,17 @@ def test_a_retry_keeps_the_checkpoint_and_a_replacement_does_not(site, server, p
     assert "setup(app)" not in site.log()
 
 
+@pytest.mark.parametrize("pool", [POOLS[0], POOLS[2], soak(POOLS[1]), soak(POOLS[3])])
+def test_the_last_text_of_a_task_is_stored_before_its_end(site, server, pool):
+    # A child process ends right after its task, with whatever it has not sent.
+    site.worker(f"-P {pool} -c 1 -Q celery --max-tasks-per-child 1")
+    for end, state in {"return": "succeeded", "fail": "failed", "reject": "failed"}.items():
+        job = server.reaches(shop.talk.delay(end), state)
+        parts = server.jobs(f"jobs/{job['messageId']}/output")["parts"]
+        assert "".join(part["text"] for part in parts) == "first\nlast\nbye\n"
+    assert "is not kept" not in site.log()
+
+
 def test_a_worker_without_setup_warns(site):
     site.settings["calls_setup"] = False
     site.worker()

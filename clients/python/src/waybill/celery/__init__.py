@@ -12,7 +12,7 @@ from celery.loaders.app import AppLoader
 from kombu.transport import TRANSPORT_ALIASES
 
 from .._wire import log
-from . import _caller, _groups, _options, _pools, _routes, _successors
+from . import _caller, _current, _groups, _options, _pools, _routes, _successors
 from ._current import current
 from ._server import is_waybill
 from ._step import Step
@@ -56,6 +56,7 @@ def _install(app: Celery) -> None:
     _pools.install(app)
     _groups.install()
     _successors.install()
+    _current.finish_output_last()
     # Reading the configuration now would load Django's settings too early.
     app.on_after_configure.connect(_options.change_defaults)
 

@@ -5,7 +5,7 @@ import os
 from typing import Any
 
 import msgspec
-from celery import current_app
+from celery import current_app, signals
 
 from .. import _depth
 from .._attempt import Attempt
@@ -25,7 +25,7 @@ DELIVERY = "waybill_delivery"
 
 
 def current() -> Job:
-    """Returns the running task's job, for `checkpoint`, `save`, `progress` and `stopping`.
+    """Returns the running task's job, for `checkpoint`, `save`, `progress`, `write` and `stopping`.
 
     In a task that is eager, broadcast or from another broker, the job stores nothing.
     """
@@ -46,6 +46,19 @@ def current() -> Job:
             job = _loop.run(adopt())
         task.request._waybill_job = job
     return job
+
+
+def finish_output_last() -> None:
+    """Connects behind the present receivers of `task_postrun`, since those may write too."""
+    signals.task_postrun.disconnect(finish_output)
+    signals.task_postrun.connect(finish_output)
+
+
+def finish_output(task: Any, **_: object) -> None:
+    """Runs in the task's process, which has the text, before the worker learns of its end."""
+    job: Job | None = task.request.get("_waybill_job")
+    if job and job._delivery and (output := job._delivery.output):
+        _loop.run(output.finish())
 
 
 def running_task() -> Any:

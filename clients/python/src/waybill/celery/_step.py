@@ -22,7 +22,7 @@ from .._client import pod_queue
 from .._errors import Rejected, Unavailable
 from .._outcomes import Snooze, nack_for
 from .._wire import log
-from . import _loop
+from . import _current, _loop
 from ._ends import Ends
 from ._envelope import has_rabbitmq_priorities, label_of, name_of, timestamp
 from ._intake import RELEASE
@@ -62,6 +62,7 @@ class Step(bootsteps.StartStopStep):
                 known = [it for it in task_queues(self._app) if name_of(it) == name]
                 self._app.amqp.queues.select(known or [name])
             self._adapt_tasks()
+            _current.finish_output_last()  # The application's modules are imported by now.
             create = consumer.create_task_handler
             consumer.create_task_handler = lambda: functools.partial(self._on_message, create())
             reset = consumer.reset_rate_limits
