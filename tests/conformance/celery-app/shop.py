@@ -263,6 +263,13 @@ def talk(end):
         raise Reject(requeue=False)
 
 
+@shared_task
+def announce(gate):
+    waybill.celery.current().write(gate)
+    while not os.path.exists(gate):
+        time.sleep(0.01)
+
+
 def sign_off(task, **_):
     if task.name == talk.name:
         waybill.celery.current().write("bye\n")

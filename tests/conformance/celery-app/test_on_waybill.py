@@ -94,6 +94,16 @@ def test_the_last_text_of_a_task_is_stored_before_its_end(site, server, pool):
     assert "is not kept" not in site.log()
 
 
+def test_text_is_readable_while_its_task_runs(site, server):
+    site.worker("-P prefork -c 1 -Q celery")
+    # Each first write races with the thread that sends it.
+    for gate in map("gate-{}".format, range(20)):
+        path = f"jobs/{server.job(shop.announce.delay(gate))['messageId']}/output?waitMs=1000"
+        parts = until("the text", lambda path=path: server.jobs(path)["parts"])
+        assert [part["text"] for part in parts] == [gate]
+        site.open(gate)
+
+
 def test_a_worker_without_setup_warns(site):
     site.settings["calls_setup"] = False
     site.worker()

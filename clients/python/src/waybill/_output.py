@@ -57,11 +57,13 @@ class Writer:
         with self._lock:
             if self._is_closed or not text:
                 return
-            if not self._unsent:
-                notify(self._loop, self._start)
+            is_first = not self._unsent
             self._unsent.append(text[: UNSENT_CHARACTERS - self._unsent_characters])
             self._unsent_characters += len(self._unsent[-1])
             self._is_closed = self._unsent_characters == UNSENT_CHARACTERS
+        # Only now: the loop may run at once, and would start nothing without the text.
+        if is_first:
+            notify(self._loop, self._start)
 
     async def finish(self) -> None:
         """Waits briefly for the last text, since the server takes none after the job's end."""
