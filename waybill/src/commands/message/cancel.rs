@@ -13,7 +13,8 @@ use crate::failure::{Cause, Failure};
 use crate::output::Format;
 
 /// A consumer keeps a job in its buffer or at work, whatever becomes of the lease.
-const MAY_RUN: &str = "waybill work stops a cancelled job, but RocketMQ's clients are not told";
+const MAY_RUN: &str =
+    "the libraries and waybill work stop a cancelled job, but RocketMQ's clients are not told";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CancelArgs {
