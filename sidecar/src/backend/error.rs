@@ -53,6 +53,9 @@ pub enum BackendError {
     /// answer.
     #[error("broker is not available: {0}")]
     Unavailable(String),
+    /// Like [`Self::Unavailable`], for a broker that has gone silent without closing its connection.
+    #[error("broker is not available: {0}")]
+    Silent(String),
     /// The topic has reached a bound, or its share of the space. Nothing was stored.
     #[error("{0}")]
     TopicFull(String),
@@ -92,6 +95,7 @@ impl BackendError {
             Self::Busy(_)
                 | Self::Timeout
                 | Self::Unavailable(_)
+                | Self::Silent(_)
                 | Self::TopicFull(_)
                 | Self::Other { code: response::SYSTEM_ERROR, .. }
         )
@@ -181,9 +185,10 @@ impl From<TransportError> for BackendError {
         match error {
             TransportError::Timeout => Self::Timeout,
             TransportError::Overloaded => Self::Busy(error.to_string()),
-            TransportError::Connection(_)
-            | TransportError::Silent(_)
-            | TransportError::Unreachable(_) => Self::Unavailable(error.to_string()),
+            TransportError::Silent(_) => Self::Silent(error.to_string()),
+            TransportError::Connection(_) | TransportError::Unreachable(_) => {
+                Self::Unavailable(error.to_string())
+            }
         }
     }
 }

@@ -24,7 +24,10 @@ impl MessageService {
     ) {
         let mut by_broker: BTreeMap<&str, FinishedJobs> = BTreeMap::new();
         for (handle, error) in failures {
-            if matches!(error, BackendError::Timeout | BackendError::Unavailable(_)) {
+            if matches!(
+                error,
+                BackendError::Timeout | BackendError::Unavailable(_) | BackendError::Silent(_)
+            ) {
                 let place = (topic, handle.topic_type, handle.queue_id, handle.offset);
                 by_broker.entry(&handle.broker_name).or_default().jobs.insert(hash(place));
             }

@@ -133,6 +133,7 @@ impl MessageService {
         match self.inner.routes.cluster().await {
             Err(
                 error @ (BackendError::Unavailable(_)
+                | BackendError::Silent(_)
                 | BackendError::Timeout
                 | BackendError::Busy(_)),
             ) => Err(error),

@@ -151,9 +151,10 @@ fn backend_code(error: &BackendError) -> Code {
         BackendError::LiteSubscriptionQuota(_) => Code::LiteSubscriptionQuotaExceeded,
         BackendError::MessageNotFound(_) => Code::NotFound,
         BackendError::IllegalFilter(_) => Code::IllegalFilterExpression,
-        BackendError::Unavailable(_) | BackendError::TopicFull(_) | BackendError::Other { .. } => {
-            Code::InternalServerError
-        }
+        BackendError::Unavailable(_)
+        | BackendError::Silent(_)
+        | BackendError::TopicFull(_)
+        | BackendError::Other { .. } => Code::InternalServerError,
     }
 }
 

@@ -105,7 +105,9 @@ fn to_change_error(error: BackendError) -> ChangeError {
         | BackendError::GroupNotFound(_) => ChangeError::Gone,
         BackendError::Busy(_) => ChangeError::Busy,
         BackendError::Timeout => ChangeError::Timeout,
-        BackendError::Unavailable(_) | BackendError::TopicFull(_) => ChangeError::Unavailable,
+        BackendError::Unavailable(_) | BackendError::Silent(_) | BackendError::TopicFull(_) => {
+            ChangeError::Unavailable
+        }
         BackendError::NoPermission(_)
         | BackendError::NotSupported
         | BackendError::UnknownBroker(_) => ChangeError::Refused,

@@ -33,7 +33,7 @@ impl MessageService {
             && self.inner.topics.peek(topic).is_some_and(|known| is_queue_topic(&known.attributes))
     }
 
-    /// Awaits the `first` try of a request, and repeats that if it times out.
+    /// Awaits the `first` try of a request, and repeats that if its broker stands still.
     pub(crate) async fn repeat_after(
         &self,
         first: impl Future<Output = Result<SendResult, BackendError>>,
@@ -41,7 +41,7 @@ impl MessageService {
     ) -> Result<SendResult, BackendError> {
         let exact_until = Instant::now() + EXACT_TIME;
         let doubt = match first.await {
-            Err(doubt @ BackendError::Timeout) => doubt,
+            Err(doubt @ (BackendError::Timeout | BackendError::Silent(_))) => doubt,
             // A broker that has crashed is soon back, and the library's repeat then finds the job.
             other => return other,
         };

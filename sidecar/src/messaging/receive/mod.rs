@@ -388,7 +388,7 @@ impl Messaging {
         match problem {
             // The poll may live on at the broker and swallow a message. A report over a new
             // connection makes the broker close the old one.
-            Problem::Backend(BackendError::Unavailable(_)) => {
+            Problem::Backend(BackendError::Unavailable(_) | BackendError::Silent(_)) => {
                 self.sessions.vouch_now(&caller.client_id)
             }
             Problem::PollingFull | Problem::Backend(BackendError::Busy(_)) => {
