@@ -1,5 +1,7 @@
 //! Writes and reads the output of jobs.
 
+use std::collections::BTreeMap;
+
 use futures::{StreamExt as _, stream};
 use hyper::StatusCode;
 use serde_json::Value;
@@ -34,19 +36,41 @@ async fn write_list(call: &Call<'_>) -> Reply {
     if entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries.into());
     }
-    let mut writes = Vec::with_capacity(entries.len());
+    let mut results = Vec::with_capacity(entries.len());
+    // The text of one job must reach its broker in the order of the list.
+    let mut by_handle: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (index, entry) in entries.into_iter().enumerate() {
-        let unreadable = malformed.get(&index).map(explain);
-        writes.push(async move {
-            let failure = match unreadable {
-                Some(failure) => Some(failure),
-                None => write_one(call, entry).await.err(),
-            };
-            LeaseAnswer { error: failure.map(Failure::into_detail), ..LeaseAnswer::default() }
-        });
+        let error = malformed.get(&index).map(explain).map(Failure::into_detail);
+        if error.is_none() {
+            by_handle.entry(entry.receipt_handle.clone()).or_default().push((index, entry));
+        }
+        results.push(LeaseAnswer { error, ..LeaseAnswer::default() });
     }
-    let results = stream::iter(writes).buffered(WRITES_AT_ONCE).collect().await;
+    let mut writes = Vec::with_capacity(by_handle.len());
+    for entries in by_handle.into_values() {
+        writes.push(write_in_order(call, entries));
+    }
+    let failures: Vec<_> = stream::iter(writes).buffered(WRITES_AT_ONCE).collect().await;
+    for (index, failure) in failures.into_iter().flatten() {
+        if let Some(result) = results.get_mut(index) {
+            result.error = Some(failure.into_detail());
+        }
+    }
     Ok(json(&LeaseAnswers { results }))
+}
+
+/// Returns the failures, each with the index of its entry.
+async fn write_in_order(
+    call: &Call<'_>,
+    entries: Vec<(usize, WriteOutput)>,
+) -> Vec<(usize, Failure)> {
+    let mut failures = Vec::new();
+    for (index, entry) in entries {
+        if let Err(failure) = write_one(call, entry).await {
+            failures.push((index, failure));
+        }
+    }
+    failures
 }
 
 async fn write_one(call: &Call<'_>, request: WriteOutput) -> Result<(), Failure> {
