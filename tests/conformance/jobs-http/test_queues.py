@@ -33,11 +33,19 @@ def put(
     **settings: Any,
 ) -> Any:
     headers = {"x-mq-namespace": namespace}
-    with contextlib.closing(http.client.HTTPConnection(sidecar.address, timeout=LIMIT_S)) as link:
-        link.request(method, f"/v1/queues/{name}", json.dumps(settings), headers)
-        response = link.getresponse()
-        answer = json.load(response)
-    assert response.status == status, answer
+
+    def call() -> tuple[int, Any] | None:
+        link = http.client.HTTPConnection(sidecar.address, timeout=LIMIT_S)
+        with contextlib.closing(link):
+            link.request(method, f"/v1/queues/{name}", json.dumps(settings), headers)
+            response = link.getresponse()
+            answer = json.load(response)
+        # Brokers that have just started may have yet to reach each other, and a library repeats.
+        is_early = status == 200 and response.status == 503 and "consent" in str(answer)
+        return None if is_early else (response.status, answer)
+
+    actual, answer = until("the brokers agree on a home", call)
+    assert actual == status, answer
     return answer.get("error", answer)
 
 
