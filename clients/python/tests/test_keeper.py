@@ -122,6 +122,8 @@ def test_a_foreign_page_is_a_mistake_at_first_and_later_an_outage(stack, tmp_pat
     site.variables["WAYBILL_ENDPOINT"] = proxy.address
     worker, leaf = site.start(APP), site.queue().job(app.leaf.__wrapped__)
     assert leaf.send(1).result(LIMIT_S) == 1
+    # If the cut took the answer to its ack, the worker would repeat only that.
+    until("the next receive", lambda: proxy.count(b"POST /v1/topics/q/groups/q/receive") > 1)
     proxy.status = 404
     proxy.cut()
     for path in (b"groups/q/sessions", b"topics/q/groups/q/receive"):
