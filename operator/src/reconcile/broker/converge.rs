@@ -198,9 +198,12 @@ async fn apply_rest(
         StorageMode::Objects => Volumes::NONE,
         _ => volume_claims::reconcile(broker, context, replicas).await?,
     };
-    // A new Broker has no volumes to take snapshots of yet.
-    let volumes = if before.ready > 0 && mode == StorageMode::Volumes { before.desired } else { 0 };
-    let backup = backups::reconcile(broker, volumes, context).await?;
+    // A snapshot needs a volume, but a backup to a bucket reads the log wherever it lives.
+    let has_bucket = broker.spec.backup.as_ref().is_some_and(|backup| backup.objects.is_some());
+    let has_source = has_bucket || mode == StorageMode::Volumes;
+    // A new Broker has nothing to back up yet.
+    let brokers = if before.ready > 0 && has_source { before.desired } else { 0 };
+    let backup = backups::reconcile(broker, brokers, context).await?;
     let console = console::reconcile(broker, context).await?;
     let losses = known_logs::losses(&plan.observed.known_logs, pods);
     Ok((grown, losses.or(full_disks(pods, mode)).or(backup).or(problem).or(console)))

@@ -90,6 +90,18 @@ async fn a_job_gets_the_url_and_address_style_of_its_cloud() {
 }
 
 #[tokio::test]
+async fn logs_in_a_bucket_or_a_database_are_backed_up_too() {
+    for url in ["s3://logs/shop", "postgres://log-rw/app"] {
+        let mut spec = scheduled(&bucket());
+        let objects = json!({ "url": url, "secretName": "log", "caSecretName": "ca" });
+        spec["storage"] = json!({ "objects": objects });
+        let rig = rig(&spec);
+        assert_eq!(at(&rig, 0).await, [FIRST], "{url}: {:?}", reported(&rig));
+        assert_eq!(args(&rig, FIRST).matches("--broker=").count(), 2, "{url}");
+    }
+}
+
+#[tokio::test]
 async fn jobs_run_on_schedule_and_on_request_one_at_a_time() {
     let rig = rig(&scheduled(&bucket()));
     rig.broker().await;
