@@ -16,7 +16,7 @@ public class SpringWorker {
   public record Work(String name, double seconds) {}
 
   /** Takes this long, or until a file has the job's name. */
-  @WaybillJob(queue = "spring")
+  @WaybillJob(queue = "${WAYBILL_QUEUE}")
   public void work(Work work, Job job) throws IOException, InterruptedException {
     note("started", work, job);
     Instant end = Instant.now().plusSeconds((long) work.seconds());
