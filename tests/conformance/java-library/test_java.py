@@ -4,12 +4,14 @@ import re
 import signal
 import tomllib
 import zipfile
+from pathlib import Path
 
 import java_build
 import pytest
 from harness import ROOT, command
 from java_page import FILES, STATEMENTS, Site, expected_output, write
 
+HERE = Path(__file__).parent
 PROGRAM = """
 import dev.waybill.*;
 import java.sql.Connection;
@@ -31,11 +33,11 @@ USERS = """users:
 
 @pytest.fixture(scope="module")
 def compiled(tmp_path_factory):
-    """The command for the page's first program and for the example service."""
+    """The command for the page's first program, the example service and two odd programs."""
     folder = tmp_path_factory.mktemp("java")
     first = write(folder, "Greetings.java", FILES["Greetings.java"])
-    service = ROOT / "examples/service/Service.java"
-    return java_build.compile_into(folder, java_build.library_jars(), first, service)
+    others = (ROOT / "examples/service/Service.java", HERE / "Exits.java", HERE / "Nested.java")
+    return java_build.compile_into(folder, java_build.library_jars(), first, *others)
 
 
 def test_the_librarys_own_tests(folder):
@@ -91,6 +93,31 @@ def test_the_example_service_finishes_its_job_after_sigterm(site, compiled):
     worker.process.terminate()
     assert worker.wait() == 128 + signal.SIGTERM
     assert site.call(f"topics/clips/groups/clips/jobs/{job}")["state"] == "succeeded"
+
+
+@pytest.mark.xdist_group("java-programs")
+@pytest.mark.parametrize("is_draining", [False, True])
+def test_a_job_that_calls_exit_fails_and_the_others_finish(site, compiled, is_draining):
+    worker = site.start(*compiled, "Exits")
+    other = site.send("exits", "outlast")
+    culprit = site.send("exits", "exit")
+    worker.until("both jobs begin", lambda: len(worker.lines("began ")) == 2)
+    if is_draining:
+        worker.process.terminate()
+        worker.until("it drains", lambda: "finishes its running jobs" in worker.log.read_text())
+    print(file=worker.process.stdin, flush=True)
+    assert "System.exit" in site.reaches("exits", culprit, "failed")["error"]
+    print(file=worker.process.stdin, flush=True)
+    assert worker.wait() == (128 + signal.SIGTERM if is_draining else 3)
+    assert site.reaches("exits", other, "succeeded")["attempts"] == 1
+
+
+@pytest.mark.xdist_group("java-programs")
+def test_a_library_in_a_nested_class_loader_works_from_any_thread(site, compiled):
+    *java, class_path = compiled
+    classes = class_path.split(":")[0]
+    output = command.run(*java, classes, "Nested", class_path, env=site.variables)
+    assert output.splitlines() == ["1970-01-01T00:00:00Z", "the callback has the sender's loader"]
 
 
 @pytest.mark.xdist_group("java-database")

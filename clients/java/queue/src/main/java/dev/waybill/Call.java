@@ -124,7 +124,7 @@ public final class Call<R> {
   /** Sends the job without waiting. Sends that overlap share requests. */
   public CompletableFuture<Run<R>> sendAsync() {
     return submit()
-        .whenCompleteAsync((answer, error) -> {}, Threads.CALLBACKS)
+        .whenCompleteAsync((answer, error) -> {}, Threads.callbacks())
         .thenApply(this::runOf);
   }
 

@@ -15,6 +15,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import org.slf4j.MDC;
 
 /** The inside of a worker: it receives jobs, runs each on a thread, and stops them when it must. */
 final class Dispatcher implements Session.Owner {
@@ -26,6 +27,7 @@ final class Dispatcher implements Session.Owner {
 
   private static final long STOP_BEFORE_END_MS = 15_000;
   private static final long FIRST_LIST_MS = 1000;
+  private static final long EXIT_CHECK_MS = 1000;
   private static final int RECEIVES_MAX = 8;
 
   /** A {@code stopTimeoutMs} of null stands for a further job timeout. */
@@ -59,6 +61,7 @@ final class Dispatcher implements Session.Owner {
   /** Works until a drain has ended. */
   void run() {
     spawn(this::start);
+    spawn(this::failExitingJobs);
     slots.drained.join();
     drainTimer.cancel(false);
     reports.close();
@@ -186,6 +189,8 @@ final class Dispatcher implements Session.Owner {
         awaitBriefly(report(job, outcome));
       }
     } finally {
+      // The thread's next job must not log as this one's user or tenant.
+      MDC.clear();
       slots.release(job);
     }
   }
@@ -243,6 +248,32 @@ final class Dispatcher implements Session.Owner {
         fail(new WaybillException(problem + "; make them obey an interrupt, and restart", null));
       }
     }
+  }
+
+  /**
+   * {@code System.exit} waits for the shutdown hook, whose drain would wait for the job that has
+   * called it. The JVM has no event for a call during a shutdown, so a drain looks at the stacks.
+   */
+  private void failExitingJobs() throws InterruptedException {
+    slots.awaitDrain(Connection.FOR_EVER);
+    while (!slots.drained.isDone()) {
+      for (Job job : slots.atLeast(Slots.Condition.RUNNING)) {
+        if (job.isExiting()) {
+          failExitingJob(job);
+        }
+      }
+      Thread.sleep(EXIT_CHECK_MS);
+    }
+  }
+
+  /** It uses an attempt, or the job would end one worker after another for ever. */
+  private void failExitingJob(Job job) {
+    // The drain must not end between the next two steps.
+    slots.addUnsettled(1);
+    if (slots.advance(job, Slots.Condition.HUNG)) {
+      report(job, Outcome.failure("the job has called System.exit; throw instead", true));
+    }
+    slots.addUnsettled(-1);
   }
 
   private void fail(Throwable error) {

@@ -3,6 +3,7 @@ package dev.waybill;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Instant;
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
@@ -175,6 +176,14 @@ public final class Job {
     if (thread != null) {
       thread.interrupt();
     }
+  }
+
+  /** Returns whether the handler is in {@code System.exit}, from which it never returns. */
+  synchronized boolean isExiting() {
+    return thread != null
+        && Arrays.stream(thread.getStackTrace())
+            .filter(frame -> frame.getClassName().equals(Runtime.class.getName()))
+            .anyMatch(frame -> frame.getMethodName().equals("exit"));
   }
 
   void throwIfStopped() {

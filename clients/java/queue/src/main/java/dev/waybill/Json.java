@@ -10,6 +10,7 @@ import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.Module;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.SerializationFeature;
@@ -18,13 +19,18 @@ import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.node.TextNode;
 import java.io.IOException;
+import java.util.Collection;
+import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Locale;
+import java.util.Map;
+import java.util.stream.Stream;
 
 /** How arguments, results and checkpoints become JSON, and back. */
 final class Json {
   static final ObjectMapper MAPPER =
       JsonMapper.builder(new JsonFactoryBuilder().addDecorator(FiniteNumbers::new).build())
-          .findAndAddModules()
+          .addModules(modules())
           .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
           .disable(SerializationFeature.WRITE_DURATIONS_AS_TIMESTAMPS)
           .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
@@ -40,6 +46,18 @@ final class Json {
           .without(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES);
 
   private Json() {}
+
+  /**
+   * The first use may be in a parallel stream, whose threads have the system's class loader as
+   * their context. That one sees none of the jars inside an application's jar.
+   */
+  private static Collection<Module> modules() {
+    Map<Class<?>, Module> modules = new LinkedHashMap<>();
+    Stream.of(ObjectMapper.findModules(), ObjectMapper.findModules(Json.class.getClassLoader()))
+        .flatMap(List::stream)
+        .forEach(module -> modules.putIfAbsent(module.getClass(), module));
+    return modules.values();
+  }
 
   static ObjectNode object() {
     return MAPPER.createObjectNode();

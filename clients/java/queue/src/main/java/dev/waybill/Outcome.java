@@ -93,8 +93,8 @@ record Outcome(boolean isAck, ObjectNode fields) {
     StringWriter text = new StringWriter();
     try {
       error.printStackTrace(new PrintWriter(text));
-    } catch (RuntimeException broken) {
-      // An exception's own getMessage may throw.
+    } catch (RuntimeException | Error broken) {
+      // An exception's own getMessage may throw, or overflow the stack on objects in a cycle.
       return error.getClass().getName();
     }
     return text.toString().stripTrailing();

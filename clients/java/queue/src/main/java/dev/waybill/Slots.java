@@ -19,7 +19,7 @@ final class Slots {
   enum Condition {
     RUNNING,
     STOPPED,
-    /** It has ignored its stop. Its lease is gone, so no drain waits for it. */
+    /** It has ignored its stop, or called exit. Its lease is gone, so no drain waits for it. */
     HUNG,
     /** It has also outlasted its stop timeout, and may never return. */
     STUCK

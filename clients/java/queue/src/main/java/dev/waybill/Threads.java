@@ -3,6 +3,7 @@ package dev.waybill;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinPool;
@@ -17,7 +18,7 @@ final class Threads {
   static final ExecutorService CALLS = Executors.newCachedThreadPool(named("waybill-call"));
 
   /** Runs the callbacks of a caller's futures, which may block. */
-  static final ExecutorService CALLBACKS = new ForkJoinPool();
+  private static final ExecutorService CALLBACKS = new ForkJoinPool();
 
   private static final ScheduledThreadPoolExecutor TIMER =
       new ScheduledThreadPoolExecutor(1, named("waybill-timer"));
@@ -35,6 +36,23 @@ final class Threads {
       thread.setDaemon(true);
       return thread;
     };
+  }
+
+  /** Gives callbacks the caller's class loader, since the pool's may not see the application. */
+  static Executor callbacks() {
+    ClassLoader callers = Thread.currentThread().getContextClassLoader();
+    return task -> CALLBACKS.execute(() -> runWith(callers, task));
+  }
+
+  private static void runWith(ClassLoader loader, Runnable task) {
+    Thread thread = Thread.currentThread();
+    ClassLoader earlier = thread.getContextClassLoader();
+    thread.setContextClassLoader(loader);
+    try {
+      task.run();
+    } finally {
+      thread.setContextClassLoader(earlier);
+    }
   }
 
   /** The task must not block. */

@@ -79,6 +79,25 @@ class HandlerTest extends WithServer {
   }
 
   @Test
+  void errorWhoseMessageOverflowsTheStackFailsOnlyItsJob() throws Exception {
+    parent.handle(
+        (none, job) -> {
+          throw new IllegalStateException() {
+            @Override
+            public String getMessage() {
+              return "about " + this;
+            }
+          };
+        });
+    count.handle((arguments, job) -> arguments.number());
+    try (Worker worker = Worker.builder(queue).start()) {
+      String error = failureOf(parent.call(null).retries(0).send()).error().orElseThrow();
+      assertTrue(error.contains("HandlerTest"), error);
+      assertEquals(1, count.send(new Count(1)).result());
+    }
+  }
+
+  @Test
   void missingNumberAndImpossibleResultFailAtOnce() {
     count.handle((arguments, job) -> arguments.number());
     parent.handle((none, job) -> new Object());
