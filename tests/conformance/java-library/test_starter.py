@@ -93,6 +93,33 @@ def test_an_application(folder, site, database, version):
     assert users() == ["ada", "bob", "zoe"]
 
 
+@pytest.mark.xdist_group("java-database")
+@pytest.mark.parametrize("version", java_build.BOOT_VERSIONS)
+def test_proxies_and_transactions(folder, site, database, version):
+    sources = (HERE / "Beans.java", HERE / "Pools.java")
+    words = java_build.compile_into(folder / "classes", java_build.shop_jars(version), *sources)
+    program = site.start(*words, "beans.Beans", database.secret()["jdbc-uri"])
+    assert program.wait() == 0, program.log.read_text()
+    assert program.lines("= ") == [
+        "final method: IllegalStateException",
+        "scoped interface: found",
+        "rows after a stop: 0",
+        "rows after a stop, scoped: 0",
+        "rows after a stop, interface: 0",
+        "rows after a stop, self-injected: 0",
+        "log contexts of other jobs: 0",
+        "rows after inner listeners: 0",
+    ]
+
+    # Nobody would commit a send in the transaction of another data source.
+    assert program.lines("refused ") == ["other", "other-after-a-query"]
+    sent = [job for job in program.lines("sent ") if not job.startswith("inner-")]
+    of_jpa = ["jpa", "jpa-listener-false", "jpa-listener-true"]
+    assert sent == ["own", "proxy", "after-commit", "listener", "outer", *of_jpa, "jta"]
+    for job in sent:
+        site.reaches("pools", job, "waiting")
+
+
 def test_an_application_that_ends_with_its_refused_worker_reports_a_failure(folder, site):
     jars = java_build.starter_jars()
     bean = write(folder, "Mails.java", IMPORTS + FILES["Mails.java"])

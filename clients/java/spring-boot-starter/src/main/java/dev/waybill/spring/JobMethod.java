@@ -5,6 +5,7 @@ import dev.waybill.JobFunction;
 import dev.waybill.JobQueue;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.lang.reflect.Type;
 import java.util.Arrays;
 import java.util.Collection;
@@ -22,16 +23,19 @@ import org.springframework.util.ReflectionUtils;
 
 /** Calls an annotated method through its bean's proxy, so that {@code @Transactional} applies. */
 final class JobMethod {
+  /** The job whose method this thread runs. */
+  static final ThreadLocal<Job> RUNNING = new ThreadLocal<>();
+
   private final Object bean;
   private final Method method;
   private final Type argumentsType;
 
-  JobMethod(Object bean, Method declared) {
+  JobMethod(Object bean, Class<?> beanType, Method declared) {
     // A method of a generic base class gets its types from the bean's class.
     List<Type> others =
         Arrays.stream(declared.getGenericParameterTypes())
             .filter(type -> type != Job.class)
-            .map(type -> GenericTypeResolver.resolveType(type, AopUtils.getTargetClass(bean)))
+            .map(type -> GenericTypeResolver.resolveType(type, beanType))
             .toList();
     if (others.size() > 1 || others.stream().anyMatch(JobMethod::isPlainValue)) {
       throw new IllegalStateException(
@@ -40,6 +44,11 @@ final class JobMethod {
     if (returnsEarly(declared)) {
       throw new IllegalStateException(
           declared + " cannot be a job, which ends when its method returns; wait for the result");
+    }
+    // A proxy cannot pass such a call on, and would run it on its own fields, which are all null.
+    if (AopUtils.isCglibProxy(bean) && Modifier.isFinal(declared.getModifiers())) {
+      throw new IllegalStateException(
+          declared + " cannot be a job, because its bean has a proxy; remove final");
     }
     this.bean = bean;
     method = AopUtils.selectInvocableMethod(declared, bean.getClass());
@@ -56,11 +65,14 @@ final class JobMethod {
         Arrays.stream(method.getParameterTypes())
             .map(type -> type == Job.class ? job : arguments)
             .toArray();
+    RUNNING.set(job);
     try {
       return method.invoke(bean, values);
     } catch (InvocationTargetException error) {
       ReflectionUtils.rethrowException(error.getTargetException());
       throw error;
+    } finally {
+      RUNNING.remove();
     }
   }
 

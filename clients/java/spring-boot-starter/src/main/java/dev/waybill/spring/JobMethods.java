@@ -25,13 +25,18 @@ final class JobMethods {
   static Set<JobQueue> register(ConfigurableListableBeanFactory beans, WaybillClient client) {
     Set<JobQueue> queues = new LinkedHashSet<>();
     for (String bean : beans.getBeanNamesForType(Object.class)) {
-      for (Map.Entry<Method, WaybillJob> found : find(beans, bean).entrySet()) {
+      // A scoped bean also has a proxy, which stands for it.
+      if (ScopedProxyUtils.isScopedTarget(bean)) {
+        continue;
+      }
+      Class<?> type = typeOf(beans, bean);
+      for (Map.Entry<Method, WaybillJob> found : find(type).entrySet()) {
         Method method = found.getKey();
         WaybillJob job = found.getValue();
         JobQueue queue = client.queue(beans.resolveEmbeddedValue(job.queue()));
         String name = beans.resolveEmbeddedValue(job.name());
         JobFunction<?, Object> function =
-            new JobMethod(beans.getBean(bean), method)
+            new JobMethod(beans.getBean(bean), type, method)
                 .handle(queue, name.isEmpty() ? method.getName() : name);
         String cron = beans.resolveEmbeddedValue(job.cron());
         if (!cron.isEmpty() && !cron.equals(Scheduled.CRON_DISABLED)) {
@@ -44,12 +49,13 @@ final class JobMethods {
     return queues;
   }
 
-  private static Map<Method, WaybillJob> find(ConfigurableListableBeanFactory beans, String bean) {
-    // A scoped bean also has a proxy, which stands for it.
-    if (ScopedProxyUtils.isScopedTarget(bean)) {
-      return Map.of();
-    }
-    Class<?> type = AutoProxyUtils.determineTargetClass(beans, bean);
+  /** The proxy of a scoped bean may have only its interfaces, which lack the annotations. */
+  private static Class<?> typeOf(ConfigurableListableBeanFactory beans, String bean) {
+    String target = ScopedProxyUtils.getTargetBeanName(bean);
+    return AutoProxyUtils.determineTargetClass(beans, beans.containsBean(target) ? target : bean);
+  }
+
+  private static Map<Method, WaybillJob> find(Class<?> type) {
     // Spring's own beans have no jobs, and their methods may name classes that are absent.
     if (type == null
         || type.getName().startsWith("org.springframework.")

@@ -37,6 +37,15 @@ public final class WaybillAutoConfiguration {
   }
 
   @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(name = "org.springframework.transaction.TransactionStatus")
+  static class Transactions {
+    @Bean
+    static StopRollback waybillStopRollback() {
+      return new StopRollback();
+    }
+  }
+
+  @Configuration(proxyBeanMethods = false)
   @ConditionalOnClass(name = "org.springframework.jdbc.core.JdbcTemplate")
   @ConditionalOnSingleCandidate(DataSource.class)
   static class Outbox {
