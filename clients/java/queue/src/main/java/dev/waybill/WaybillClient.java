@@ -64,6 +64,8 @@ public final class WaybillClient {
 
   /** The settings of a client. */
   public static final class Builder {
+    private static final int PORT_MAX = 65_535;
+
     private String endpoint = Checks.variable("WAYBILL_ENDPOINT", "127.0.0.1:8081");
     private String accessKey = Checks.variable("WAYBILL_ACCESS_KEY", "");
     private String secretKey = Checks.variable("WAYBILL_SECRET_KEY", "");
@@ -144,15 +146,20 @@ public final class WaybillClient {
       String problem = "the endpoint must be HOST:PORT, or an " + scheme + " URL without a user";
       URI url;
       try {
-        url = new URI(text.replaceFirst("/$", "") + "/v1");
+        url = new URI(text).parseServerAuthority();
       } catch (URISyntaxException error) {
-        throw new IllegalArgumentException(problem);
+        // Other programs take a host with an underscore, as in a service of Docker Compose.
+        String advice = text.contains("_") ? "; Java also allows no _ in a host's name" : "";
+        throw new IllegalArgumentException(problem + advice);
       }
       boolean hasScheme = scheme.equals(url.getScheme()) || "https".equals(url.getScheme());
-      if (!hasScheme || url.getHost() == null || url.getUserInfo() != null) {
+      boolean hasAddress = url.getHost() != null && url.getPort() <= PORT_MAX;
+      boolean hasExtras =
+          url.getUserInfo() != null || url.getQuery() != null || url.getFragment() != null;
+      if (!hasScheme || !hasAddress || hasExtras) {
         throw new IllegalArgumentException(problem);
       }
-      return url;
+      return URI.create(text.replaceFirst("/$", "") + "/v1");
     }
 
     private SSLContext trust() {

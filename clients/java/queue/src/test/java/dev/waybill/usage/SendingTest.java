@@ -178,6 +178,15 @@ class SendingTest extends WithServer {
   }
 
   @Test
+  void endpointThatNamesNoServerIsRefused() {
+    for (String text : List.of("", "http://", "localhost:65536", "localhost?a", "localhost#a")) {
+      assertThrows(IllegalArgumentException.class, WaybillClient.builder().endpoint(text)::build);
+    }
+    Executable build = WaybillClient.builder().endpoint("my_server:8081")::build;
+    assertTrue(assertThrows(IllegalArgumentException.class, build).getMessage().contains("no _"));
+  }
+
+  @Test
   void mistakesAreRefusedBeforeAnyRequest() {
     Call<Integer> call = count.call(new Count(1));
     List<Executable> mistakes =
