@@ -23,6 +23,11 @@ record Binding<A>(Type type, JobFunction.Handler<A, ?> handler) {
       }
       return () -> handler.run(type == Void.class ? null : value, job);
     } catch (UnrecognizedPropertyException error) {
+      // In a class, a getter may have state behind it, which must not be dropped.
+      if (DerivedFields.isWritten(error.getReferringClass(), error.getPropertyName())) {
+        String advice = "add a setter, or mark the getter with @JsonIgnore";
+        return refusal(error.getPropertyName() + " has only a getter; " + advice);
+      }
       throw error;
     } catch (JsonMappingException error) {
       return refusal(problemOf(error));

@@ -56,7 +56,7 @@ public final class Call<R> {
 
   /** Sets the time at which the job is due. */
   public Call<R> runAt(Instant time) {
-    return with("deliverAt", time.toEpochMilli());
+    return with("deliverAt", Checks.epochMs(time));
   }
 
   /** No attempt begins later than this after the job is due. */
@@ -66,7 +66,7 @@ public final class Call<R> {
 
   /** No attempt begins after this time. */
   public Call<R> expireAt(Instant time) {
-    return with("expireAt", time.toEpochMilli());
+    return with("expireAt", Checks.epochMs(time));
   }
 
   /** While the server has a job with this id, in any state, a send returns that job. */

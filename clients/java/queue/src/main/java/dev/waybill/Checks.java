@@ -3,7 +3,9 @@ package dev.waybill;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Objects;
+import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
 
 /** Checks of a caller's arguments. */
@@ -41,7 +43,18 @@ final class Checks {
     if (Objects.requireNonNull(duration, what).isNegative()) {
       throw new IllegalArgumentException(what + " must not be negative, but is " + duration);
     }
-    return duration.toMillis();
+    // Unlike toMillis, this takes the duration of ChronoUnit.FOREVER.
+    return TimeUnit.MILLISECONDS.convert(duration);
+  }
+
+  /** A delay until some time is negative once that time has passed, which is no mistake. */
+  static long remainingMs(Duration delay) {
+    return Math.max(TimeUnit.MILLISECONDS.convert(Objects.requireNonNull(delay, "delay")), 0);
+  }
+
+  /** Unlike {@link Instant#toEpochMilli}, this takes {@link Instant#MAX}. */
+  static long epochMs(Instant time) {
+    return TimeUnit.MILLISECONDS.convert(Duration.ofSeconds(time.getEpochSecond(), time.getNano()));
   }
 
   /** Returns an environment variable, or the default if it is unset or empty. */

@@ -8,9 +8,9 @@ public final class RetryAfter extends RuntimeException {
 
   final long delayMs;
 
-  /** Takes the delay, and the attempt's error. */
+  /** Takes the delay, and the attempt's error. A negative delay counts as none. */
   public RetryAfter(Duration delay, String message) {
     super(message);
-    delayMs = Checks.milliseconds("delay", delay);
+    delayMs = Checks.remainingMs(delay);
   }
 }

@@ -42,9 +42,11 @@ public final class Schedule {
     return new Schedule(Checks.text("name", name), call, settings);
   }
 
-  /** Sets a region such as {@code Europe/Berlin}. The default is UTC. */
+  /** Sets a region such as {@code Europe/Berlin}, or an offset. The default is UTC. */
   public Schedule timezone(ZoneId zone) {
-    return with("timezone", zone.equals(ZoneOffset.UTC) ? "UTC" : zone.getId());
+    // The server knows regions and plain offsets, but not Java's GMT+08:00.
+    ZoneId plain = ZoneId.getAvailableZoneIds().contains(zone.getId()) ? zone : zone.normalized();
+    return with("timezone", plain.equals(ZoneOffset.UTC) ? "UTC" : plain.getId());
   }
 
   /** Sends no job while the last one is unfinished. */

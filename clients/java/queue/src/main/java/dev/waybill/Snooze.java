@@ -8,9 +8,9 @@ public final class Snooze extends RuntimeException {
 
   final long delayMs;
 
-  /** Takes the delay, of up to a year. */
+  /** Takes the delay, of up to a year. A negative one counts as none. */
   public Snooze(Duration delay) {
     super("the job runs again later; let this exception pass");
-    delayMs = Checks.milliseconds("delay", delay);
+    delayMs = Checks.remainingMs(delay);
   }
 }
