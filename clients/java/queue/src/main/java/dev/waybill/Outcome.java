@@ -95,7 +95,8 @@ record Outcome(boolean isAck, ObjectNode fields) {
       error.printStackTrace(new PrintWriter(text));
     } catch (RuntimeException | Error broken) {
       // An exception's own getMessage may throw, or overflow the stack on objects in a cycle.
-      return error.getClass().getName();
+      // So does a very long chain of causes, whose beginning has been written by then.
+      return text.getBuffer().isEmpty() ? error.getClass().getName() : text + "…";
     }
     return text.toString().stripTrailing();
   }

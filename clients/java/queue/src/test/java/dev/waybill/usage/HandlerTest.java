@@ -98,6 +98,22 @@ class HandlerTest extends WithServer {
   }
 
   @Test
+  void errorWithVeryManyCausesKeepsItsMessage() {
+    parent.handle(
+        (none, job) -> {
+          Exception error = new Exception("root");
+          for (int level = 1; level <= 20_000; level++) {
+            error = new Exception("level " + level, error);
+          }
+          throw error;
+        });
+    try (Worker worker = Worker.builder(queue).start()) {
+      String error = failureOf(parent.call(null).retries(0).send()).error().orElseThrow();
+      assertTrue(error.startsWith("java.lang.Exception: level 20000"), error);
+    }
+  }
+
+  @Test
   void missingNumberAndImpossibleResultFailAtOnce() {
     count.handle((arguments, job) -> arguments.number());
     parent.handle((none, job) -> new Object());
