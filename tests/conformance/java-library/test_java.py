@@ -33,11 +33,12 @@ USERS = """users:
 
 @pytest.fixture(scope="module")
 def compiled(tmp_path_factory):
-    """The command for the page's first program, the example service and two odd programs."""
+    """The command for the page's first program, the example service and some odd programs."""
     folder = tmp_path_factory.mktemp("java")
     first = write(folder, "Greetings.java", FILES["Greetings.java"])
-    others = (ROOT / "examples/service/Service.java", HERE / "Exits.java", HERE / "Nested.java")
-    return java_build.compile_into(folder, java_build.library_jars(), first, *others)
+    service = ROOT / "examples/service/Service.java"
+    others = (HERE / f"{name}.java" for name in ("Exits", "Nested", "Starved"))
+    return java_build.compile_into(folder, java_build.library_jars(), first, service, *others)
 
 
 def test_the_librarys_own_tests(folder):
@@ -110,6 +111,19 @@ def test_a_job_that_calls_exit_fails_and_the_others_finish(site, compiled, is_dr
     print(file=worker.process.stdin, flush=True)
     assert worker.wait() == (128 + signal.SIGTERM if is_draining else 3)
     assert site.reaches("exits", other, "succeeded")["attempts"] == 1
+
+
+@pytest.mark.xdist_group("java-programs")
+def test_a_process_at_its_limit_of_threads_holds_up_no_send_and_no_job(site, compiled):
+    program = site.start(*compiled, "Starved")
+    program.until("its own job runs", lambda: program.lines("holding "))
+    print(file=program.process.stdin, flush=True)
+    program.until("it has no more threads", lambda: program.lines("starved "))
+    jobs = [site.send("starved", "hold") for _ in range(15)]
+    program.until("the worker fails", lambda: "its jobs and stops" in program.log.read_text())
+    print(file=program.process.stdin, flush=True)
+    assert [site.reaches("starved", job, "succeeded")["attempts"] for job in jobs] == [1] * 15
+    assert program.lines("= ") == ["WAITING", "OutOfMemoryError"]
 
 
 @pytest.mark.xdist_group("java-programs")

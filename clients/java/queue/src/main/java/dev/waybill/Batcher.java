@@ -73,8 +73,14 @@ final class Batcher {
   private synchronized void wake() {
     if (turn == null && !entries.isEmpty()) {
       Object next = new Object();
-      turn = next;
-      Threads.CALLS.execute(() -> flush(next));
+      try {
+        Threads.CALLS.execute(() -> flush(next));
+        turn = next;
+      } catch (OutOfMemoryError error) {
+        // The process is at its limit of threads. Callers hear of it outside this lock.
+        String problem = "no thread for a request (" + error + "); raise the process's limits";
+        Threads.after(0, () -> fail(List.of(), new UnavailableException(problem, false, error)));
+      }
     }
   }
 

@@ -57,6 +57,7 @@ final class Connection {
             .proxy(HttpClient.Builder.NO_PROXY)
             .connectTimeout(Duration.ofMillis(CONNECT_MS));
     http = tls == null ? builder.build() : builder.sslContext(tls).build();
+    Threads.startTimer();
   }
 
   /** Takes the namespace of the pod's queue, or a pod of staging would run production's jobs. */

@@ -170,11 +170,22 @@ final class Dispatcher implements Session.Owner {
       // A new job may kill the process, and must not take a finished one with it.
       awaitBriefly(earlierAck);
       if (slots.fill(count, jobs)) {
-        jobs.forEach(job -> spawn(() -> process(job)));
+        jobs.forEach(this::begin);
       } else {
         // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
         jobs.forEach(job -> report(job, Outcome.snooze(0)));
       }
+    }
+  }
+
+  /** A process at its limit of threads returns the job, or its drain would wait for ever. */
+  private void begin(Job job) {
+    try {
+      spawn(() -> process(job));
+    } catch (OutOfMemoryError error) {
+      fail(error);
+      report(job, Outcome.snooze(0));
+      slots.release(job);
     }
   }
 

@@ -55,6 +55,11 @@ final class Threads {
     }
   }
 
+  /** The timer repeats the calls that have got no thread, so it needs its own before that. */
+  static void startTimer() {
+    TIMER.prestartCoreThread();
+  }
+
   /** The task must not block. */
   static Future<?> after(long delayMs, Runnable task) {
     return TIMER.schedule(task, delayMs, TimeUnit.MILLISECONDS);
