@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -82,7 +83,8 @@ func newConnection(options ClientOptions) (*connection, error) {
 		endpoint = scheme + "://" + endpoint
 	}
 	address, err := url.Parse(strings.TrimSuffix(endpoint, "/"))
-	if err != nil || address.Host == "" || address.User != nil ||
+	// A query or a fragment would swallow the path of each call.
+	if err != nil || !namesServer(address) || strings.ContainsAny(endpoint, "?#") ||
 		(address.Scheme != scheme && address.Scheme != "https") {
 		const format = "waybill: the endpoint must be HOST:PORT, or an %s URL without credentials"
 		return nil, fmt.Errorf(format, scheme)
@@ -108,6 +110,12 @@ func newConnection(options ClientOptions) (*connection, error) {
 			MaxIdleConnsPerHost: idleConnectionsMax,
 		},
 	}, nil
+}
+
+// namesServer rejects a port that no server can have, whose calls would pass for an outage.
+func namesServer(address *url.URL) bool {
+	_, err := strconv.ParseUint(cmp.Or(address.Port(), "0"), 10, 16)
+	return err == nil && address.Host != "" && address.User == nil
 }
 
 func (c *connection) newRequest(ctx context.Context, call request) (*http.Request, error) {

@@ -152,6 +152,18 @@ func TestAnUnknownCertificateIsRefused(t *testing.T) {
 	mentions(t, err, "cannot verify the certificate")
 }
 
+func TestAnEndpointMustNameAServer(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	for _, endpoint := range []string{server.URL + "?a", server.URL + "#", "127.0.0.1:65536"} {
+		t.Run(endpoint, func(t *testing.T) {
+			options := &waybill.ClientOptions{Endpoint: endpoint, Timeout: time.Second}
+			_, err := defineEcho(queueAt(options)).Send(t.Context(), number{})
+			mentions(t, err, "HOST:PORT")
+		})
+	}
+}
+
 func TestAPodKeepsToItsNamespace(t *testing.T) {
 	var namespace atomic.Value
 	options := startProxy(t, func(w http.ResponseWriter, r *http.Request, server http.Handler) {
