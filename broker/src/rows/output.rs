@@ -6,8 +6,7 @@
 //! | property `WAYBILL_AT` | pop time, attempt, `from` and `total` of a [`Chunk`], between spaces |
 //! | body | the text in UTF-8 |
 //!
-//! Nothing pins them, and a transfer leaves them behind. Versions that do not know the topic let
-//! them age.
+//! Nothing pins them, and a transfer copies them. Versions that do not know the topic let them age.
 
 use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, properties};
@@ -22,6 +21,11 @@ const AT: &str = "WAYBILL_AT";
 /// Names a job by the ids of group and topic, so that a new queue with an old name inherits nothing.
 pub(crate) fn key(group: u32, topic: u32, id: &str) -> String {
     format!("{group}.{topic}.{:x}", KeyHash::of(id).0)
+}
+
+/// Returns the [`key`] here of a job that had this key at another broker.
+pub(crate) fn moved_key(group: u32, topic: u32, key: &str) -> String {
+    format!("{group}.{topic}.{}", key.rsplit('.').next().unwrap_or(key))
 }
 
 /// The content of one message.
@@ -39,6 +43,11 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
+    /// Returns the bytes that the delivery has written up to the end of this text.
+    pub(crate) fn end(&self) -> u64 {
+        self.from.saturating_add(self.text.len() as u64)
+    }
+
     pub(crate) fn properties(&self) -> String {
         let Self { pop_time_ms, attempt, from, total, .. } = self;
         let mut raw = String::new();

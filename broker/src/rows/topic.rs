@@ -2,6 +2,9 @@
 //!
 //! - Key: the name, UTF-8.
 //! - Value: [`TopicInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
+//!   Versions that do not know the optional `idSalts` ignore it.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::TopicConfig;
@@ -16,6 +19,10 @@ pub struct TopicInfo {
     pub id: u32,
     /// Creation time in milliseconds since 1970.
     pub created_ms: i64,
+    /// In a result topic: the salts of the ids that other brokers have transferred, each with the
+    /// offset of its newest message in the topic of ids.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub id_salts: BTreeMap<u32, u64>,
     /// The settings.
     pub config: TopicConfig,
 }

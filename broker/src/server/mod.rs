@@ -268,7 +268,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         LIST_DEAD_LETTERS | DISMISS_DEAD_LETTERS => redrive::dismiss(broker, command).await,
         PURGE_TOPIC => redrive::purge(broker, command).await,
 
-        COUNT_LEFT => Ok(counts::drain_report(broker, command)),
+        COUNT_LEFT => counts::drain_report(broker, command),
         COUNT_MESSAGES => counts::messages(broker, command),
         QUERY_CONSUME_TIME_SPAN => counts::time_spans(broker, command),
         GET_CONSUME_STATS => counts::consume_stats(broker, command).await,

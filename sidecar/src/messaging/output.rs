@@ -165,15 +165,9 @@ impl Messaging {
         }
         found.has_more = true;
         if found.parts.is_empty() {
-            found.next = OutputCursor::start_at(status.broker);
-        }
-        if failure.is_some() {
-            // Output does not move with its job.
-            found.parts.push(OutputPart {
-                attempt: status.attempts,
-                follows_gap: true,
-                ..OutputPart::default()
-            });
+            // The output has moved too, and its new broker skips what this position has seen.
+            let position = OutputPosition { offset: 0, ..found.next.position };
+            found.next = OutputCursor { broker: status.broker, position };
         }
         Ok(found)
     }

@@ -146,13 +146,15 @@ def test_a_follower_goes_with_its_job_to_another_home(
     write(queue.sidecar, job, 0, "old home")
     parts = follow(queue, "a")
     assert shown(next(parts)) == "[1]old home"
+    write(queue.sidecar, job, 8, ", unseen")
     queue.report("nack", job, delayMs=0)
     homes.run(f"queue move q --home {homes.other_than(homes.home('q'))} --wait")
     (job,) = queue.receive(**LONG)
     write(queue.sidecar, job, 0, "new home")
     queue.report("ack", job)
-    # The old home can no longer say whether it has more, and a move restarts the attempts.
-    assert "".join(map(shown, parts)) == "…[1]new home"
+    # A move restarts the attempts.
+    assert "".join(map(shown, parts)) == ", unseen[1]new home"
+    assert "".join(map(shown, follow(queue, "a"))) == "[1]old home, unseen[1]new home"
 
 
 def test_what_a_program_prints_reaches_the_command_and_the_console(folder: Path) -> None:

@@ -6,7 +6,7 @@ use waybill_protocol::internal::repeats::TaggedReceipt;
 use waybill_protocol::job::results;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::dlq_topic;
-use waybill_store::Lookup;
+use waybill_store::{Lookup, QueueKey};
 
 use super::Inspector;
 use crate::core::settle::results::key_of_id;
@@ -48,6 +48,7 @@ impl Inspector {
             .map(|name| self.state.catalog.topic(&name).filter(|_| is_queue).map(|it| it.id));
         let topics = [topic.id, letters.unwrap_or(topic.id)];
         let mut receipts = Vec::with_capacity(ids.len());
+        let moved_salts = ends.map_or(Ok(Vec::new()), |ends| self.moved_salts(ends))?;
         for id in ids {
             let mut found = self.sent_id(Lookup::Id(id), &topics, OF_JOB, id).await?;
             if let Some(ends) = ends.filter(|_| found.is_none()) {
@@ -56,10 +57,12 @@ impl Inspector {
                 found = self.sent_id(lookup, &[ends], OF_RESULT, id).await?;
             }
             // Retention stores the id before it drops the result, so this has to come last.
-            if let Some(ends) = ends
-                && found.is_none()
-            {
-                found = self.remembered_id(ends, id).await?;
+            for salt in ends.iter().chain(&moved_salts) {
+                if let Some(ends) = ends
+                    && found.is_none()
+                {
+                    found = self.remembered_id(ends, *salt, id).await?;
+                }
             }
             receipts.push(found);
             tokio::task::coop::consume_budget().await;
@@ -67,20 +70,34 @@ impl Inspector {
         Ok(receipts)
     }
 
+    /// Returns the salts of the ids that have moved here, and may still be stored.
+    fn moved_salts(&self, result_topic: u32) -> Result<Vec<u32>, BrokerError> {
+        let catalog = &self.state.catalog;
+        let results = catalog.topic_by_id(result_topic).filter(|topic| !topic.id_salts.is_empty());
+        let Some((results, topic)) = results.zip(catalog.topic(IDS_TOPIC)) else {
+            return Ok(Vec::new());
+        };
+        let oldest = self.state.store.entries(QueueKey { topic: topic.id, queue: 0 }, 0, 1)?.pop();
+        let oldest = oldest.map_or(u64::MAX, |entry| entry.offset);
+        let stored = results.id_salts.iter().filter(|(_, newest)| **newest >= oldest);
+        Ok(stored.map(|(salt, _)| *salt).collect())
+    }
+
     async fn remembered_id(
         &self,
         result_topic: u32,
+        salt: u32,
         id: &str,
     ) -> Result<Option<TaggedReceipt>, BrokerError> {
         let Some(topic) = self.state.catalog.topic(IDS_TOPIC) else { return Ok(None) };
-        let key = ids::key(result_topic, id);
+        let key = ids::key(salt, id);
         let lookup = Lookup::Key { topic: topic.id, key: &key };
         for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
             let Some(mut payload) = self.state.search_body(position, &mut 0).await? else {
                 continue;
             };
             if let Ok(message) = StoredMessage::decode(&mut payload)
-                && let Some(job) = ids::find(&message, &key)
+                && let Some(job) = ids::find(&message, result_topic, &key)
                 && let Some(location) = self.state.store.locate(position)?
             {
                 let receipt = self.append.receipt(&message, position, location)?;

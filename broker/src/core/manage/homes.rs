@@ -26,7 +26,7 @@ impl Manager {
         catalog.topic(queue).is_some() || catalog.group(queue).is_some()
     }
 
-    /// Returns whether a transfer has left no job, failed job or result of a queue here.
+    /// Returns whether a transfer has left no job, failed job, result or id of a queue here.
     async fn is_handed_over(&self, queue: &str) -> Result<bool, BrokerError> {
         // A send that has not seen the new placement submits its jobs under one of these locks.
         if let Some(topic) = self.state.catalog.topic(queue) {
@@ -65,7 +65,8 @@ impl Manager {
                 return Ok(false);
             }
         }
-        Ok(true)
+        // Retention stores an id before it drops the result, so this has to come last.
+        Ok(!self.has_unsent_ids(queue)?)
     }
 
     /// Deletes this broker's part of a queue, if that is empty and the placement still has this

@@ -49,6 +49,7 @@ pub struct Manager {
     retention: Arc<Retainer>,
     /// Locked for the whole of a transfer, before any other lock.
     transferring: tokio::sync::Mutex<()>,
+    sent_extras: transfer::SentExtras,
     output: output::Output,
 }
 
@@ -69,6 +70,7 @@ impl Manager {
             inspect: Arc::clone(inspect),
             retention: Arc::clone(retention),
             transferring: tokio::sync::Mutex::default(),
+            sent_extras: transfer::SentExtras::default(),
             output: output::Output::default(),
         }
     }

@@ -168,15 +168,38 @@ impl Writer<'_> {
         validate::topic(&config)?;
         let info = match self.catalog.topic(&config.topic_name) {
             Some(old) if old.config == config => return Ok(old),
-            Some(old) => TopicInfo { id: old.id, created_ms: old.created_ms, config },
+            Some(old) => TopicInfo { config, id_salts: old.id_salts.clone(), ..*old },
             None => {
                 // The topic limit must never cause the loss of a dead letter.
                 if !config.topic_name.starts_with(DLQ_PREFIX) {
                     validate::count("topics", self.catalog.topics.read().len(), TOPICS_MAX)?;
                 }
-                TopicInfo { id: self.free_id()?, created_ms: now_ms, config }
+                TopicInfo {
+                    id: self.free_id()?,
+                    created_ms: now_ms,
+                    id_salts: BTreeMap::new(),
+                    config,
+                }
             }
         };
+        self.store_topic(info, batch)
+    }
+
+    /// Replaces the [`TopicInfo::id_salts`] of a topic that the caller has read under this lock.
+    pub(in crate::core) fn put_id_salts(
+        &mut self,
+        topic: &TopicInfo,
+        id_salts: BTreeMap<u32, u64>,
+        batch: &mut Batch,
+    ) -> Result<(), BrokerError> {
+        self.store_topic(TopicInfo { id_salts, ..topic.clone() }, batch).map(drop)
+    }
+
+    fn store_topic(
+        &mut self,
+        info: TopicInfo,
+        batch: &mut Batch,
+    ) -> Result<Arc<TopicInfo>, BrokerError> {
         let row = to_row(&info)?;
         self.take_id(info.id, batch);
         if rows::format::is_raised_by(&info.config.attributes) {

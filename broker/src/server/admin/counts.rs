@@ -62,15 +62,16 @@ fn unfinished_groups(broker: &Broker) -> Command {
 }
 
 /// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.
-pub(crate) fn drain_report(broker: &Broker, command: &Command) -> Command {
+pub(crate) fn drain_report(broker: &Broker, command: &Command) -> HandlerResult {
     let inspect = &broker.core().inspect;
     let mut left = inspect.drain_report();
     broker.core().schedules.add_to(&mut left);
     crate::server::homes::add_to(broker, &mut left);
     if command.ext.get("transfers") == Some("true") {
         inspect.add_read_results(&mut left);
+        broker.core().manage.add_unsent_ids(&mut left)?;
     }
-    ok_json(&left)
+    Ok(ok_json(&left))
 }
 
 /// GET_CONSUME_STATS.

@@ -4,7 +4,7 @@ use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::Command;
 
 use crate::Broker;
-use crate::core::TAKES_RESTS;
+use crate::core::{TAKES_EXTRAS, TAKES_RESTS};
 use crate::error::BrokerError;
 use crate::server::{HandlerResult, ok, required_field};
 
@@ -27,6 +27,7 @@ pub(crate) async fn store(broker: &Broker, command: &Command) -> HandlerResult {
     let is_taken = Box::pin(broker.core().manage.store_transferred(command.body.clone())).await?;
     let mut answer = ok();
     answer.ext.set(TAKES_RESTS, is_taken.to_string());
+    answer.ext.set(TAKES_EXTRAS, "true");
     Ok(answer)
 }
 

@@ -348,12 +348,14 @@ async fn search(
     };
     for round in 0..ROUNDS {
         let claim = core.append.claim(topic, keys).await;
+        // A move may bring the first send and end while this broker searches.
+        let was_shared = peers::share(broker, name);
         let mut receipts = search_here(core, topic, (keys, ids), by).await?;
         let mut unknown = Vec::new();
         for (at, (key, first)) in keys.iter().zip(&receipts).enumerate() {
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
         }
-        if unknown.is_empty() || !peers::share(broker, name) {
+        if unknown.is_empty() || !(was_shared || peers::share(broker, name)) {
             return Ok(Firsts { claim, receipts, unchecked: 0 });
         }
         let digests =

@@ -6,6 +6,7 @@ use waybill_protocol::internal::output::{
 };
 
 use super::*;
+use crate::transfer::Pair;
 
 fn write_request(got: &Got, from: u64, text: &str) -> Command {
     command(own::WRITE_OUTPUT, &[]).with_json(&OutputWrite {
@@ -133,4 +134,40 @@ async fn long_output_comes_in_pages_and_has_a_tail() {
     let tail: OutputPage = rig.ok(query.request("g", "t")).await.json().unwrap();
     assert!(tail.has_earlier && !tail.has_more);
     assert!(tail.parts[0].text.ends_with("the end"));
+}
+
+#[tokio::test]
+async fn output_moves_with_its_job_once_and_a_reader_goes_on() {
+    let rig = rig(&[RESULTS], &["done", "failed", "open"]).await;
+    for (text, outcome) in [("fine", JobOutcome::Succeed), ("broken", JobOutcome::Fail)] {
+        let got = next(&rig).await;
+        write(&rig, &got, 0, text).await;
+        report(&rig, &got, outcome.into()).await;
+    }
+    let first = next(&rig).await;
+    write(&rig, &first, 0, "one").await;
+    let release = JobOutcome::Snooze { delay_ms: Some(0) };
+    report(&rig, &first, release.into()).await;
+    rig.clock.advance(1_000);
+    let second = next(&rig).await;
+    write(&rig, &second, 0, "seen ").await;
+    let seen = page(&rig, "open", OutputPosition::default(), 0).await.next;
+    // These are more chunks than one shipment has.
+    for number in 0..300 {
+        write(&rig, &second, 5 + number, "x").await;
+    }
+    report(&rig, &second, release.into()).await;
+    rig.clock.advance(1_000);
+
+    let pair = Pair::with_source(rig).await.crash_during_a_shipment().await;
+    pair.transfer().await;
+    let target = &pair.target;
+    target.clock.advance(MINUTE);
+    write(target, &next(target).await, 0, "moved").await;
+    let unseen = "x".repeat(300);
+    assert_eq!(read(target, "done").await, "[1]fine");
+    assert_eq!(read(target, "failed").await, "[1]broken");
+    assert_eq!(read(target, "open").await, format!("[1]one[1]seen {unseen}[1]moved"));
+    let rest = page(target, "open", OutputPosition { offset: 0, ..seen }, 0).await;
+    assert_eq!(Vec::from_iter(rest.parts.into_iter().map(|part| part.text)), [&unseen, "moved"]);
 }

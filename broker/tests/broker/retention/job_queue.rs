@@ -35,7 +35,7 @@ pub(super) async fn status(rig: &Rig, id: &str) -> Option<JobStatus> {
 }
 
 /// Sends a job once, and returns whether it was a repeat.
-async fn is_repeat(rig: &Rig, id: &str) -> bool {
+pub(super) async fn is_repeat(rig: &Rig, id: &str) -> bool {
     rig.ok(Command { code: own::SEND_ONCE, ..send(id, &[]) }).await.ext.get(REPEATS).is_some()
 }
 

@@ -5,6 +5,7 @@ mod crash;
 mod floods;
 mod full_disk;
 mod job_queue;
+mod moved_ids;
 mod output;
 mod pins;
 mod rows;

@@ -46,9 +46,9 @@ impl Transport for Network {
     }
 }
 
-struct Cluster {
+pub(crate) struct Cluster {
     network: Arc<Network>,
-    rigs: Vec<Rig>,
+    pub(crate) rigs: Vec<Rig>,
 }
 
 impl Drop for Cluster {
@@ -59,15 +59,21 @@ impl Drop for Cluster {
 
 impl Cluster {
     async fn new(settings: serde_json::Value) -> Self {
+        Self::with(settings, |_config| {}).await
+    }
+
+    /// Starts the brokers with the job queue `q`.
+    pub(crate) async fn with(settings: serde_json::Value, change: fn(&mut BrokerConfig)) -> Self {
         let mut cluster = Self { network: Arc::default(), rigs: Vec::new() };
         let clock = Arc::new(ManualClock::new(START_MS));
         for (number, name) in NAMES.into_iter().enumerate() {
             let dir = Arc::new(tempfile::tempdir().unwrap());
-            let config = BrokerConfig {
+            let mut config = BrokerConfig {
                 broker_name: name.into(),
                 cluster_brokers: "a:1;b:1;c:1".into(),
                 ..crate::support::config(dir.path())
             };
+            change(&mut config);
             let network = cluster.network.clone();
             let broker = Broker::open_on_network(config, clock.clone(), network, |_| {}).unwrap();
             cluster.rigs.push(Rig { dir, clock: clock.clone(), broker, peer: Peer::local() });

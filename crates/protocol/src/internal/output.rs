@@ -38,7 +38,8 @@ pub struct OutputReceipt {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OutputPosition {
-    /// The next offset to examine, among the output of all jobs.
+    /// The next offset to examine, among the output of all jobs. With 0 and a pop time, the reader
+    /// comes from another broker, and goes on within that delivery.
     pub offset: u64,
     /// The pop time of the last delivery that the reader has seen, or 0.
     pub pop_time: i64,

@@ -157,7 +157,7 @@ fn recreate(inspection: &Inspection, id: u32) -> Option<TopicInfo> {
         write_queue_nums: queues,
         ..TopicConfig::default()
     };
-    Some(TopicInfo { id, created_ms: 0, config })
+    Some(TopicInfo { id, created_ms: 0, id_salts: BTreeMap::new(), config })
 }
 
 fn report(

@@ -2,11 +2,13 @@
 //! that it can neither fail an outcome nor add to the cost of one.
 //!
 //! - `write`, `read`: the two requests
+//! - `moved`: both sides of a transfer
 //! - `budget`: how much of a write is kept; pure
 //! - `parts`: turns stored chunks into what a reader has not seen; pure
 //! - `readers`: wakes those who wait for text
 
 mod budget;
+mod moved;
 mod parts;
 mod read;
 mod readers;

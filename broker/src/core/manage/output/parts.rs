@@ -13,7 +13,7 @@ pub(super) fn add(page: &mut OutputPage, offset: u64, chunk: &Chunk) {
     position.offset = offset + 1;
     let is_first = position.pop_time != chunk.pop_time_ms;
     let seen = if is_first { 0 } else { position.bytes };
-    let end = chunk.from.saturating_add(chunk.text.len() as u64);
+    let end = chunk.end();
     if end <= seen {
         return;
     }

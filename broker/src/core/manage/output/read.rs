@@ -83,7 +83,11 @@ impl Manager {
         let queue = queue_of(topic.id);
         let (_, stored_end) = store.bounds(queue);
         // A position from before a restore may lie beyond the end.
-        let unread = query.after.offset.min(stored_end)..stored_end;
+        let mut unread = query.after.offset.min(stored_end)..stored_end;
+        // The reader has followed its job here, and has seen the deliveries before that one.
+        if query.after.offset == 0 && query.after.pop_time != 0 {
+            unread.start = self.start_of_delivery(topic.id, job, query.after.pop_time).await?;
+        }
         let max = if query.is_tail { TAIL_SEARCH_CHUNKS } else { PAGE_CHUNKS };
         let (mut offsets, end) = store.key_offsets(queue, JOB, KeyHash::of(job), unread, max)?;
         if query.is_tail {
@@ -106,6 +110,23 @@ impl Manager {
         }
         page.next.offset = end;
         Ok(OutputPage { has_more: end < stored_end, ..page })
+    }
+
+    /// Returns the offset of a delivery's first chunk, or 0 if it has none.
+    async fn start_of_delivery(
+        &self,
+        topic: u32,
+        job: &str,
+        pop_time_ms: i64,
+    ) -> Result<u64, BrokerError> {
+        for entry in self.output_entries(job, 0).await? {
+            let found = self.chunk_at(topic, entry.offset).await?;
+            if found.is_some_and(|(_, chunk)| chunk.pop_time_ms == pop_time_ms) {
+                return Ok(entry.offset);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(0)
     }
 
     /// Counts the last of these chunks that make one page.

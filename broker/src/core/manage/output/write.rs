@@ -28,10 +28,10 @@ const WRITERS_MAX: usize = 16_384;
 /// What the writers of output share.
 #[derive(Default)]
 pub(super) struct Account {
-    budget: Budget,
+    pub(super) budget: Budget,
     measured_ms: Option<i64>,
     /// The [`Chunk::total`] of the next chunk.
-    total: u64,
+    pub(super) total: u64,
     /// The offset and the total of the oldest stored chunk, as last read.
     oldest: Option<(u64, u64)>,
     /// The kept bytes by job and pop time, since a writer may state any position.
@@ -112,7 +112,7 @@ impl Manager {
         Ok(OutputReceipt { refusal })
     }
 
-    fn append_chunk(
+    pub(super) fn append_chunk(
         &self,
         account: &mut Account,
         topic: u32,
@@ -134,7 +134,11 @@ impl Manager {
     }
 
     /// Renews the budget if it is old. The oldest and the newest chunk tell what is stored.
-    async fn measure_output(&self, account: &mut Account, topic: u32) -> Result<(), BrokerError> {
+    pub(super) async fn measure_output(
+        &self,
+        account: &mut Account,
+        topic: u32,
+    ) -> Result<(), BrokerError> {
         let now_ms = self.state.now();
         if account.measured_ms.is_some_and(|then_ms| now_ms - then_ms < MEASURED_MS) {
             return Ok(());

@@ -6,7 +6,7 @@ use waybill_protocol::internal::job_queue::queue_of;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::resting::RestingCopies;
-use super::{Destination, Shipment};
+use super::{Destination, Extra, Shipment};
 use crate::core::append::deduplication::copies::keep_window;
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
@@ -47,7 +47,7 @@ impl Manager {
         }
         let Shipment { destination, messages } = Shipment::decode(body)
             .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
-        let Destination { topic, queue, group, mut notes, are_records, rests } = destination;
+        let Destination { topic, queue, group, mut notes, are_records, rests, extra } = destination;
         let name = topic.topic_name.clone();
         self.state.check_home(&queue_of(&name))?;
         let topic = match self.state.catalog.topic(&name) {
@@ -64,6 +64,14 @@ impl Manager {
                 }
             }),
         };
+        if let (Some(extra), Some(group)) = (extra, &group) {
+            let payloads = messages.into_iter().map(|(_, payload)| payload).collect();
+            match extra {
+                Extra::Output => self.store_moved_output(group, &topic, payloads).await?,
+                Extra::Ids { salt } => self.store_moved_ids(&name, salt, payloads).await?,
+            }
+            return self.state.check_home(&name).map(|()| true);
+        }
         let key = QueueKey { topic: topic.id, queue: current_queue(&topic, queue) };
         check_queue(&topic, key.queue)?;
         let mut copies = Vec::with_capacity(messages.len());

@@ -3,8 +3,11 @@
 //!
 //! - `scope`: chooses the topics
 //! - `outgoing`: finds the messages, sends them and ends them here
+//! - `calls`: the requests for that
 //! - `incoming`: stores them at the other broker
 //! - `joins`: sends the joins of a job ahead of it
+//! - `output`: both sides for the text that jobs have written, which also goes ahead of them
+//! - `ids`: both sides for the chosen ids whose results are gone
 //! - `resting`: both sides for a job queue's jobs with a long snooze or retry delay
 //! - `lite`: chooses the messages of a lite group
 //! - `readers`: the groups that get copies
@@ -22,17 +25,21 @@
 //! - In a job queue, a job with a longer delay moves at once, and keeps that delay and its attempts.
 //!   A parent that waits for its children also keeps its condition.
 
+mod calls;
+mod ids;
 mod incoming;
 mod joins;
 mod lite;
 mod outgoing;
+mod output;
 mod readers;
 mod resting;
 mod scope;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
@@ -49,6 +56,31 @@ pub(crate) const TRANSFER_HOLDER: &str = "waybill-transfer";
 /// The field of a response to STORE_TRANSFERRED that says that the broker has taken a shipment with
 /// rests, or after an empty request that it knows them. An older one would end those delays.
 pub(crate) const TAKES_RESTS: &str = "takesRests";
+
+/// The field of such a response that says that the broker knows [`Extra`]. An older one would
+/// deliver those messages as jobs.
+pub(crate) const TAKES_EXTRAS: &str = "takesExtras";
+
+/// What transfers have sent of the messages that stay here. After a restart, they send those again,
+/// and the target drops what it has.
+#[derive(Default)]
+pub(super) struct SentExtras {
+    /// By result topic: the offset below which its ids have been sent.
+    ids_below: Mutex<HashMap<u32, u64>>,
+    /// The same for the output of the jobs whose transfer has run out of time, by target and job.
+    output_below: Mutex<HashMap<(String, String), u64>>,
+}
+
+/// Messages of a hidden topic, which belong to the topic and the group of their shipment.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Extra {
+    Output,
+    /// The salt is that of the messages which name none.
+    Ids {
+        salt: u32,
+    },
+}
 
 /// Frees the leaving rows of a ledger, however their shipment ends. Its drop locks the ledger.
 struct Departure<'a>(&'a GroupTopic);
@@ -75,12 +107,23 @@ struct Destination {
     /// If the messages are jobs whose delay goes on, one for each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     rests: Vec<Rest>,
+    /// Set if the messages are no jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    extra: Option<Extra>,
 }
 
 impl Destination {
     fn new(topic: &TopicInfo, queue: u32, group: Option<&GroupInfo>) -> Self {
         let (topic, group) = (topic.config.clone(), group.map(|group| group.config.clone()));
-        Self { topic, queue, group, notes: BTreeMap::new(), are_records: false, rests: Vec::new() }
+        Self {
+            topic,
+            queue,
+            group,
+            notes: BTreeMap::new(),
+            are_records: false,
+            rests: Vec::new(),
+            extra: None,
+        }
     }
 }
 

@@ -14,10 +14,11 @@ use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, is_system_topic};
-use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::{own, response};
 
-use super::{Departure, Destination, JoinShipment, Shipment, TAKES_RESTS, TRANSFER_HOLDER};
+use super::calls::{call, confirms, request_from};
+use super::{
+    Departure, Destination, JoinShipment, Shipment, TAKES_EXTRAS, TAKES_RESTS, TRANSFER_HOLDER,
+};
 use crate::core::append::delay::deliver::readable;
 use crate::core::ends::Job;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
@@ -48,16 +49,17 @@ const ROWS_MAX: usize = 10_000;
 const JOINS_AT_ONCE: usize = 8;
 
 /// The work of one request.
-struct Transfer<'a> {
-    manager: &'a Manager,
+pub(super) struct Transfer<'a> {
+    pub(super) manager: &'a Manager,
     transport: &'a dyn Transport,
     targets: &'a [String],
     /// The error of each target that gets no further shipment in this request.
-    failures: BTreeMap<&'a str, String>,
+    pub(super) failures: BTreeMap<&'a str, String>,
     /// The targets that let a job's delay go on. Only those know joins.
     taking_rests: BTreeSet<&'a str>,
-    until: Instant,
-    moved: usize,
+    pub(super) taking_extras: BTreeSet<&'a str>,
+    pub(super) until: Instant,
+    pub(super) moved: usize,
 }
 
 impl Manager {
@@ -76,16 +78,31 @@ impl Manager {
         });
         let mut failures = BTreeMap::new();
         let mut taking_rests = BTreeSet::new();
+        let mut taking_extras = BTreeSet::new();
         for (target, answer) in join_all(probes).await {
             match answer {
-                Ok(true) => drop(taking_rests.insert(target)),
-                Ok(false) => {}
+                Ok(answer) => {
+                    if confirms(&answer, TAKES_RESTS) {
+                        taking_rests.insert(target);
+                    }
+                    if confirms(&answer, TAKES_EXTRAS) {
+                        taking_extras.insert(target);
+                    }
+                }
                 Err(reason) => drop(failures.insert(target, reason)),
             }
         }
         let until = Instant::now() + limits::TRANSFER_TIME;
-        let mut transfer =
-            Transfer { manager: self, transport, targets, failures, taking_rests, until, moved: 0 };
+        let mut transfer = Transfer {
+            manager: self,
+            transport,
+            targets,
+            failures,
+            taking_rests,
+            taking_extras,
+            until,
+            moved: 0,
+        };
         let mut has_delayed = false;
         for topic in self.state.catalog.topics() {
             if is_moving(&topic.config.topic_name) {
@@ -173,26 +190,32 @@ impl Manager {
 
 impl<'a> Transfer<'a> {
     /// Returns the broker that gets this queue, unless it has failed or the time is up.
-    fn target(&self, topic: &TopicInfo, queue: u32) -> Option<&'a str> {
+    pub(super) fn target(&self, topic: &TopicInfo, queue: u32) -> Option<&'a str> {
         let number = java_hash(&topic.config.topic_name).cast_unsigned().wrapping_add(queue);
         let target = self.targets.get((number as usize).checked_rem(self.targets.len())?)?;
         let is_open = Instant::now() < self.until && !self.manager.receive.stop.is_cancelled();
         Some(target.as_str()).filter(|target| is_open && !self.failures.contains_key(target))
     }
 
-    /// Returns whether the target has committed the shipment.
+    /// Returns whether the target has committed the shipment, and before it the output of its jobs.
     async fn ship(&mut self, target: &'a str, shipment: Shipment) -> bool {
+        let has_arrived = Box::pin(self.ship_output(target, &shipment)).await
+            && self.deliver(target, &shipment).await;
+        if has_arrived {
+            self.moved += shipment.messages.len();
+        }
+        has_arrived
+    }
+
+    /// Returns whether the target has committed the shipment.
+    pub(super) async fn deliver(&mut self, target: &'a str, shipment: &Shipment) -> bool {
         let result = match shipment.encode() {
-            _ if shipment.messages.is_empty() => Ok(true),
+            _ if shipment.messages.is_empty() => return true,
             Some(body) => call(self.transport, target, body, SHIPMENT_TIMEOUT).await,
             None => Err("the messages cannot be encoded".to_owned()),
         };
         match result {
-            Ok(takes_rests) if takes_rests || shipment.destination.rests.is_empty() => {
-                self.moved += shipment.messages.len();
-                true
-            }
-            Ok(_) => false,
+            Ok(answer) => confirms(&answer, TAKES_RESTS) || shipment.destination.rests.is_empty(),
             Err(reason) => {
                 self.failures.insert(target, reason);
                 false
@@ -277,6 +300,7 @@ impl<'a> Transfer<'a> {
                 let finished = |of: &Arc<GroupTopic>| of.open_ledger()?.committed(queue);
                 let finished = queues.group_topics().iter().map(finished).min().flatten();
                 while finished.is_some() && self.move_front(topic, queue, finished).await? {}
+                while self.move_ids(topic).await? {}
             }
         }
         tokio::task::yield_now().await;
@@ -526,7 +550,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Returns a message, or `None` if it can never be delivered.
-    async fn read(&self, position: u64) -> Result<Option<Bytes>, StoreError> {
+    pub(super) async fn read(&self, position: u64) -> Result<Option<Bytes>, StoreError> {
         match self.manager.state.read_body(position).await {
             Err(StoreError::NotFound(_)) => Ok(None),
             Err(damage @ StoreError::Corrupt { .. }) => {
@@ -545,30 +569,4 @@ fn for_no_group(mut payload: Bytes) -> Option<Bytes> {
     properties::remove(&mut message.properties, properties::ORIGIN_GROUP);
     let mut copy = BytesMut::new();
     message.encode(&mut copy).ok().map(|_| copy.freeze())
-}
-
-/// Sends STORE_TRANSFERRED, and returns the answer's [`TAKES_RESTS`], or the reason if it fails.
-async fn call(
-    transport: &dyn Transport,
-    target: &str,
-    body: Bytes,
-    timeout: Duration,
-) -> Result<bool, String> {
-    let request = Command::request(own::STORE_TRANSFERRED).with_body(body);
-    request_from(transport, target, request, timeout).await
-}
-
-async fn request_from(
-    transport: &dyn Transport,
-    target: &str,
-    request: Command,
-    timeout: Duration,
-) -> Result<bool, String> {
-    match transport.call(target, request, timeout).await {
-        Ok(answer) if answer.code == response::SUCCESS => {
-            Ok(answer.ext.get(TAKES_RESTS) == Some("true"))
-        }
-        Ok(answer) => Err(answer.remark.unwrap_or_else(|| format!("code {}", answer.code))),
-        Err(error) => Err(error.to_string()),
-    }
 }

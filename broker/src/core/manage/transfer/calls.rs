@@ -1,0 +1,37 @@
+//! The requests of a transfer to its target.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use waybill_net::remoting::Transport;
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{own, response};
+
+/// Sends STORE_TRANSFERRED, and returns the answer, or the reason if it fails.
+pub(super) async fn call(
+    transport: &dyn Transport,
+    target: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Command, String> {
+    let request = Command::request(own::STORE_TRANSFERRED).with_body(body);
+    request_from(transport, target, request, timeout).await
+}
+
+pub(super) async fn request_from(
+    transport: &dyn Transport,
+    target: &str,
+    request: Command,
+    timeout: Duration,
+) -> Result<Command, String> {
+    match transport.call(target, request, timeout).await {
+        Ok(answer) if answer.code == response::SUCCESS => Ok(answer),
+        Ok(answer) => Err(answer.remark.unwrap_or_else(|| format!("code {}", answer.code))),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Returns whether a field of an answer is true.
+pub(super) fn confirms(answer: &Command, field: &str) -> bool {
+    answer.ext.get(field) == Some("true")
+}
