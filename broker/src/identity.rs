@@ -21,6 +21,8 @@ pub(crate) struct Identity {
     has_asked: AtomicBool,
     /// Spares each request the lock.
     has_lost: AtomicBool,
+    /// Whether a peer has last answered as a release up to 0.4.0 does.
+    has_older_peer: AtomicBool,
     /// Signals that the peers must be told again, or that they may be others.
     pub(crate) changed: Notify,
 }
@@ -45,6 +47,7 @@ impl Identity {
         Ok(Self {
             has_asked: AtomicBool::new(!row.peers.is_empty()),
             has_lost: AtomicBool::new(!row.own.lost.is_empty()),
+            has_older_peer: AtomicBool::new(false),
             rows: Mutex::new(Rows { current: row.clone(), stored: row }),
             changed: Notify::new(),
         })
@@ -56,6 +59,14 @@ impl Identity {
 
     pub(crate) fn has_lost(&self) -> bool {
         self.has_lost.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_older_peer(&self) -> bool {
+        self.has_older_peer.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_older_peer(&self, has_any: bool) {
+        self.has_older_peer.store(has_any, Ordering::Relaxed);
     }
 
     pub(crate) fn note_asked(&self) {

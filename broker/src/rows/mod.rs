@@ -7,6 +7,7 @@ pub mod aftermath;
 pub(crate) mod cancellations;
 pub(crate) mod clients;
 pub mod decision;
+pub(crate) mod deleted_queue;
 pub(crate) mod end;
 pub(crate) mod format;
 pub mod group;

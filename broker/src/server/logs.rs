@@ -108,6 +108,10 @@ pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
     if greeting.cluster != broker.effective_config().broker_cluster_name {
         return Err(BrokerError::InvalidParameter("this broker is of another cluster".into()));
     }
+    if broker.identity.has_older_peer() {
+        // The caller may be that peer after its upgrade.
+        broker.identity.changed.notify_one();
+    }
     Ok(ok_json(&hear(broker, &greeting).await))
 }
 
@@ -161,6 +165,8 @@ struct Round {
     own: OwnLog,
     /// By address, with the broker's name if it has given one.
     told: BTreeMap<String, Option<String>>,
+    /// The addresses whose last answer was that of an older release.
+    older: BTreeSet<String>,
 }
 
 impl Round {
@@ -169,8 +175,10 @@ impl Round {
         let addresses = peers::sources(&broker.effective_config());
         let own = broker.identity.own();
         if addresses != self.addresses || own != self.own {
-            *self = Self { addresses, own, told: BTreeMap::new() };
+            let older = &self.older & &addresses;
+            *self = Self { addresses, own, told: BTreeMap::new(), older };
         }
+        self.told.retain(|_address, name| name.is_some());
         let mut open = self.addresses.clone();
         open.retain(|address| !self.told.contains_key(address));
         // A crash must not take back an id that a peer has heard.
@@ -180,11 +188,18 @@ impl Round {
         let contacts = join_all(open.iter().map(|address| greet(broker, address))).await;
         for (address, contact) in open.into_iter().zip(contacts) {
             match contact {
-                Contact::Broker(name) => self.told.insert(address, Some(name)),
-                Contact::Older => self.told.insert(address, None),
-                Contact::Silent => None,
-            };
+                Contact::Broker(name) => {
+                    self.older.remove(&address);
+                    self.told.insert(address, Some(name));
+                }
+                Contact::Older => {
+                    self.older.insert(address.clone());
+                    self.told.insert(address, None);
+                }
+                Contact::Silent => {}
+            }
         }
+        broker.identity.set_older_peer(!self.older.is_empty());
         let is_whole = self.told.len() == self.addresses.len();
         let names: Option<BTreeSet<&str>> = self.told.values().map(Option::as_deref).collect();
         let saved = broker.edit_logs(|row| {

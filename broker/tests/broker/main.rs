@@ -37,4 +37,5 @@ mod support;
 mod tls;
 mod transactions;
 mod transfer;
+mod versions;
 mod watch;

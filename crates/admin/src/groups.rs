@@ -2,7 +2,7 @@
 
 use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
 use waybill_protocol::group_settings::{self, Attributes};
-use waybill_protocol::internal::job_queue::SettingsVersion;
+use waybill_protocol::internal::job_queue::SharedChange;
 use waybill_protocol::internal::pools::{PROGRESS, WorkloadReport};
 use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -48,11 +48,11 @@ pub fn put(
     put_shared(existing, wanted, None)
 }
 
-/// Like [`put`]. With a version, the brokers pass the change of a job queue on to each other.
+/// Like [`put`]. The brokers pass a `shared` change of a job queue on to each other.
 pub fn put_shared(
     existing: Option<&SubscriptionGroupConfig>,
     wanted: &SubscriptionGroupConfig,
-    version: Option<SettingsVersion>,
+    shared: Option<&SharedChange>,
 ) -> Request<()> {
     let none = Attributes::new();
     let before = existing.map_or(&none, |existing| &existing.attributes);
@@ -60,8 +60,8 @@ pub fn put_shared(
     let change = SubscriptionGroupConfig { attributes, ..wanted.clone() };
     let mut command =
         Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change);
-    if let Some(version) = version {
-        version.add_to(&mut command);
+    if let Some(shared) = shared {
+        shared.add_to(&mut command);
     }
     Request::done(command)
 }

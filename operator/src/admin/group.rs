@@ -2,6 +2,7 @@
 
 use waybill_admin::{groups, topics, views};
 use waybill_protocol::group_settings::Edits;
+use waybill_protocol::internal::job_queue::SharedChange;
 use waybill_protocol::job::results;
 use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 use waybill_protocol::remoting::{GroupRetryPolicy, SubscriptionGroupConfig};
@@ -48,11 +49,13 @@ impl GroupSettings {
         let joins_pause = self.starts_paused
             && matches!(broker.ask(views::group(&self.name).if_supported()).await?, Some(None));
         let mut site = None;
-        let mut version = None;
+        let mut shared = None;
         let existing = if self.is_job_queue {
             let parts = job_queue::find_placed(broker, &self.name, self.orderly).await?;
             site = Site::of(&parts);
-            version = parts.next_version(waybill_ops::clock::now_ms());
+            // A broker that returns with other values is corrected in the next reconciliation.
+            let version = parts.next_version(waybill_ops::clock::now_ms());
+            shared = version.map(|version| SharedChange { version, ..SharedChange::default() });
             parts.group
         } else {
             broker.ask(groups::find(&self.name)).await?
@@ -76,7 +79,7 @@ impl GroupSettings {
             Some(_) => Change::Changed,
         };
         if change != Change::Unchanged {
-            broker.ask(groups::put_shared(existing.as_ref(), &wanted, version)).await?;
+            broker.ask(groups::put_shared(existing.as_ref(), &wanted, shared.as_ref())).await?;
         }
         Ok(ApplyOutcome { change, is_paused, site })
     }

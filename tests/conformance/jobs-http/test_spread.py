@@ -115,6 +115,37 @@ def test_changes_in_different_outages_merge(cluster: Homes) -> None:
     until("they agree", lambda: [settings_at(broker) for broker in cluster.brokers] == merged)
 
 
+def test_a_change_that_changes_nothing_still_beats_an_absent_broker(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q")
+    first, second, last = cluster.brokers
+    with killed(first), killed(second):
+        cluster.run("queue pause q")
+        put(cluster.add_sidecar(), "q", method="PATCH", retries=1)
+        cluster.run("queue update q --concurrency-limit 3")
+        last.server.kill()
+    cluster.run("queue resume q")
+    queue.sidecar = cluster.add_sidecar()
+    put(queue.sidecar, "q", method="PATCH", retries=5, concurrencyLimit=None)
+    last.server.start()
+    stated = [(False, 5, None)] * 3
+    until("they agree", lambda: [settings_at(broker) for broker in cluster.brokers] == stated)
+
+
+def test_a_new_queue_gets_no_settings_of_a_deleted_one(cluster: Homes) -> None:
+    JobQueue(cluster, "q", concurrencyLimit=3)
+    first, second, last = cluster.brokers
+    cluster.run("queue pause q")
+    cluster.run("queue update q --retries 1")
+    with killed(last):
+        for broker in (first, second):
+            command(broker, "queue delete q")
+        with killed(first):
+            pass
+        assert put(cluster.add_sidecar(), "q", retries=2)["created"]
+    stated = [(False, 2, None)] * 3
+    until("they agree", lambda: [settings_at(broker) for broker in cluster.brokers] == stated)
+
+
 def test_a_job_that_ends_frees_its_place_on_a_lost_broker(cluster: Homes) -> None:
     queue = JobQueue(cluster, "q", concurrencyLimit=1)
     fill(queue)

@@ -124,7 +124,7 @@ impl Manager {
         self.state.store.admit(Admit::Deletion)?;
         let Some(group) = self.state.catalog.group(name) else { return Ok(()) };
         let commit = {
-            let mut batch = Batch::new();
+            let mut batch = self.record_deletion(&group)?;
             let group_topics = self.state.group_topics_of(group.id);
             let mut slots = lock_all(&group_topics);
             let mut writer = self.state.catalog.writer();

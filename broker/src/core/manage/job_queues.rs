@@ -1,8 +1,8 @@
 //! Finds and creates the two parts of a job queue, and gives it the settings that code states.
 
 use waybill_protocol::internal::job_queue::{
-    Definition, Intent, Parts, Settings, SettingsVersion, check_name, is_queue_group,
-    stated_by_code,
+    Definition, Intent, Parts, Settings, SettingsVersion, SharedChange, StatedSettings, check_name,
+    is_queue_group, stated_by_code,
 };
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
@@ -58,7 +58,9 @@ impl Manager {
         if wanted.consume_message_orderly != before.config.consume_message_orderly {
             self.fit_topic(wanted).await?;
         }
-        let made = self.change_group(name, version, change).await?;
+        let shared = version
+            .map(|version| SharedChange { version, stated: StatedSettings::of_update(settings) });
+        let made = self.change_group(name, shared.as_ref(), change).await?;
         // Other code may have stated its settings in between.
         if intent == Intent::Open {
             self.fit_topic(made.config.clone()).await?;

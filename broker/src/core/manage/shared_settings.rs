@@ -4,23 +4,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use waybill_protocol::internal::job_queue::{
-    SettingsVersion, VersionedSettings, Versions, is_queue_group,
+    SettingsVersion, SharedChange, VersionedSettings, Versions, is_queue_group,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
+use waybill_store::{Batch, Keyspace};
+
 use super::Manager;
 use crate::error::BrokerError;
+use crate::rows::deleted_queue;
 use crate::rows::group::GroupInfo;
 
+/// The deletions that are remembered.
+const DELETIONS_MAX: usize = 1_024;
+
 impl Manager {
-    /// Like [`Self::put_group`]. With a version, other brokers get the change of a job queue too.
+    /// Like [`Self::put_group`]. Other brokers get a `shared` change of a job queue too.
     ///
     /// # Errors
     /// The name or a setting is invalid.
     pub(crate) async fn change_group(
         &self,
         name: &str,
-        version: Option<SettingsVersion>,
+        shared: Option<&SharedChange>,
         make: impl FnOnce(
             Option<&SubscriptionGroupConfig>,
         ) -> Result<SubscriptionGroupConfig, BrokerError>,
@@ -28,16 +34,45 @@ impl Manager {
         let record = |old: Option<&SubscriptionGroupConfig>, versions: &mut Versions| {
             let wanted = make(old)?;
             let queue = old.filter(|old| is_queue_group(&old.attributes));
-            if let Some((before, version)) = queue.zip(version) {
-                versions.record(before, &wanted, version);
+            if let Some((before, shared)) = queue.zip(shared) {
+                versions.record(before, &wanted, shared);
             }
             Ok(wanted)
         };
         let made = self.put_versioned_group(name, record).await?;
-        if version.is_some() && self.state.shares_settings_of(&made) {
+        if shared.is_some() && self.state.shares_settings_of(&made) {
             self.state.exchanges.due.notify_one();
         }
         Ok(made)
+    }
+
+    /// Records the deletion of a spread job queue, since a broker that is away may still have it.
+    pub(super) fn record_deletion(&self, group: &GroupInfo) -> Result<Batch, BrokerError> {
+        let mut batch = Batch::new();
+        if !self.state.shares_settings_of(group) {
+            return Ok(batch);
+        }
+        let rows = self.state.store.scan(Keyspace::Meta, deleted_queue::PREFIX)?;
+        if rows.len() >= DELETIONS_MAX
+            && let Some((oldest, _)) =
+                rows.iter().min_by_key(|(_, value)| deleted_queue::read(value))
+        {
+            batch.delete(Keyspace::Meta, oldest);
+        }
+        let version = group.versions.latest().next(self.state.date());
+        let key = deleted_queue::key(&group.config.group_name);
+        batch.put(Keyspace::Meta, &key, &deleted_queue::value(version));
+        Ok(batch)
+    }
+
+    /// Returns the version with which a job queue of this name was deleted, unless one exists.
+    pub(super) fn deletion_of(&self, name: &str) -> Result<Option<SettingsVersion>, BrokerError> {
+        if self.state.catalog.group(name).is_some_and(|old| is_queue_group(&old.config.attributes))
+        {
+            return Ok(None);
+        }
+        let value = self.state.store.get(Keyspace::Meta, &deleted_queue::key(name))?;
+        Ok(value.and_then(|value| deleted_queue::read(&value)))
     }
 
     /// Returns the settings that have a version, for each spread job queue that has any.
@@ -66,13 +101,11 @@ impl Manager {
             self.state.shares_settings_of(group)
                 && group.versions.with_values(&group.config) != *other
         };
-        if !group.is_some_and(|group| is_behind(&group)) {
-            return Ok(());
-        }
+        let Some(group) = group.filter(|group| is_behind(group)) else { return Ok(()) };
         let merge = |old: Option<&SubscriptionGroupConfig>, versions: &mut Versions| {
             let old = old.ok_or_else(|| BrokerError::GroupNotFound(name.to_owned()))?;
             versions
-                .merge(old, other)
+                .merge(old, group.created_ms, other)
                 .map_err(|error| BrokerError::InvalidParameter(error.to_string()))
         };
         self.put_versioned_group(name, merge).await.map(drop)

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tracing::info;
 use waybill_protocol::expiry::Expiry;
-use waybill_protocol::internal::job_queue::Versions;
+use waybill_protocol::internal::job_queue::{Versions, is_queue_group};
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
@@ -19,9 +19,10 @@ use crate::core::state::group_topic::{has_jitter, lock_all};
 use crate::core::state::named::named_topics;
 use crate::core::state::validate;
 use crate::error::BrokerError;
+use crate::rows::deleted_queue;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Admit, Batch};
+use waybill_store::{Admit, Batch, Keyspace};
 
 impl Manager {
     /// Creates or updates a topic. `make` derives the new settings from the old ones.
@@ -163,6 +164,7 @@ impl Manager {
     ) -> Result<Arc<GroupInfo>, BrokerError> {
         check_group_name(name)?;
         self.state.store.admit(Admit::State)?;
+        let deletion = self.deletion_of(name)?;
         let (old, info, commit) = {
             let mut batch = Batch::new();
             let mut writer = self.state.catalog.writer();
@@ -172,6 +174,13 @@ impl Manager {
             }
             let mut versions = old.as_ref().map(|old| old.versions.clone()).unwrap_or_default();
             let wanted = make(old.as_ref().map(|old| &old.config), &mut versions)?;
+            if let Some(deletion) = deletion
+                && versions.is_empty()
+                && is_queue_group(&wanted.attributes)
+            {
+                versions = Versions::after_deletion(deletion);
+                batch.delete(Keyspace::Meta, &deleted_queue::key(name));
+            }
             self.check_rebinding(old.as_deref(), &wanted)?;
             self.settle.check_results(&wanted)?;
             let info =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use waybill_ops::access::Operation;
-use waybill_protocol::internal::job_queue::{SettingsVersion, is_queue_group};
+use waybill_protocol::internal::job_queue::{SharedChange, is_queue_group};
 use waybill_protocol::remoting::{
     Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
     JsonBody, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
@@ -27,8 +27,12 @@ pub(crate) async fn create(broker: &Broker, command: &Command) -> HandlerResult 
         return Ok(ok());
     }
     let name = &config.group_name;
-    let version = SettingsVersion::of(command);
-    broker.core().manage.change_group(name, version, |old| Ok(apply_entry(old, &config))).await?;
+    let shared = SharedChange::of(command);
+    broker
+        .core()
+        .manage
+        .change_group(name, shared.as_ref(), |old| Ok(apply_entry(old, &config)))
+        .await?;
     Ok(ok())
 }
 

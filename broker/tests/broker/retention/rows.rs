@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use waybill_protocol::group_settings::{MAX_RATE, RESULTS};
-use waybill_protocol::internal::job_queue::{HomeChoice, QueueRequest};
+use waybill_protocol::internal::job_queue::{self, HomeChoice, QueueRequest};
 use waybill_protocol::internal::joins::{JoinAction, JoinPart, JoinStep};
 use waybill_protocol::internal::schedules::Definition;
 use waybill_protocol::job::{JobOutcome, Report};
@@ -85,6 +85,14 @@ pub(super) async fn with_jobs(site: Site) -> Site {
     site.rig.ok(schedules::create_queue(json!({}))).await;
     let place = QueueRequest::Place { name: "placed".into(), home: Some(HomeChoice::Auto) };
     site.rig.ok(place.command()).await;
+    // Only a broker with peers records the deletion of a job queue.
+    let alone = site.rig.broker.config().clone();
+    let deleted = job_queue::Definition::new("deleted", &job_queue::Settings::default()).unwrap();
+    site.rig.ok(QueueRequest::Complete(Box::new(deleted)).command()).await;
+    let with_peers = BrokerConfig { cluster_brokers: "127.0.0.1:1".into(), ..alone.clone() };
+    site.rig.broker.reconfigure(&with_peers).unwrap();
+    site.rig.broker.core().manage.delete_group("deleted").await.unwrap();
+    site.rig.broker.reconfigure(&alone).unwrap();
     site.rig.group("pulled").await;
     site.rig.topic("rated", 1).await;
     site.rig.send("rated", "job").await;

@@ -20,7 +20,11 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// The brokers that can be reached, by name.
 #[derive(Default)]
-struct Network(Mutex<BTreeMap<String, Arc<Broker>>>);
+struct Network {
+    brokers: Mutex<BTreeMap<String, Arc<Broker>>>,
+    /// The address of a broker that knows no identities of logs, like one of 0.4.0.
+    older: Mutex<Option<&'static str>>,
+}
 
 #[async_trait::async_trait]
 impl Transport for Network {
@@ -30,7 +34,10 @@ impl Transport for Network {
         request: Command,
         _timeout: Duration,
     ) -> Result<Command, TransportError> {
-        let broker = self.0.lock().get(address.trim_end_matches(":1")).cloned();
+        if request.code == own::SHARE_LOGS && *self.older.lock() == Some(address) {
+            return Ok(Command::response(response::REQUEST_CODE_NOT_SUPPORTED, "unknown"));
+        }
+        let broker = self.brokers.lock().get(address.trim_end_matches(":1")).cloned();
         let broker = broker.ok_or(TransportError::Timeout)?;
         tokio::task::yield_now().await;
         Ok(broker.handle_boxed(&Peer::local(), request).await.unwrap())
@@ -53,7 +60,7 @@ pub(crate) struct Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.network.0.lock().clear();
+        self.network.brokers.lock().clear();
     }
 }
 
@@ -83,8 +90,12 @@ impl Cluster {
         cluster
     }
 
+    pub(crate) fn set_older(&self, address: Option<&'static str>) {
+        *self.network.older.lock() = address;
+    }
+
     fn set_reachable(&self, number: usize, is_reachable: bool) {
-        let mut brokers = self.network.0.lock();
+        let mut brokers = self.network.brokers.lock();
         brokers.remove(NAMES[number]);
         if is_reachable {
             brokers.insert(NAMES[number].into(), self.rigs[number].broker.clone());

@@ -2,7 +2,8 @@
 
 use waybill_admin::{groups, queues};
 use waybill_protocol::internal::job_queue::{
-    BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings, SettingsVersion,
+    BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings, SharedChange,
+    StatedSettings,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
@@ -95,6 +96,7 @@ impl Change<'_> {
         warn_of_peers(&found, format);
         let next = joined.next_version(waybill_ops::clock::now_ms());
         let version = if is_for_cluster() { next } else { None };
+        let shared = version.map(|version| SharedChange { version, stated: self.stated() });
         let mut has_changed = false;
         for (done, Holder { broker, parts }) in holders.into_iter().enumerate() {
             // A broker that the queue is leaving may have handed its part over already.
@@ -103,7 +105,7 @@ impl Change<'_> {
             {
                 continue;
             }
-            let put = self.put(&broker, parts, &wanted, version).await;
+            let put = self.put(&broker, parts, &wanted, shared.as_ref()).await;
             has_changed |= put.map_err(|failure| partly(failure, done, brokers))?;
         }
         let result = match (self, has_changed) {
@@ -141,6 +143,14 @@ impl Change<'_> {
         Ok(())
     }
 
+    fn stated(self) -> StatedSettings {
+        match self {
+            Self::Create(_) => StatedSettings::default(),
+            Self::Update(args) => StatedSettings::of_update(&args.settings.0),
+            Self::Pause | Self::Resume => StatedSettings::of_pause(),
+        }
+    }
+
     fn code_may_change(self) -> Option<bool> {
         let (Self::Create(args) | Self::Update(args)) = self else { return None };
         Some(args.code_may_change.as_deref()? == "on")
@@ -152,7 +162,7 @@ impl Change<'_> {
         broker: &Broker,
         mut parts: Parts,
         model: &Definition,
-        version: Option<SettingsVersion>,
+        shared: Option<&SharedChange>,
     ) -> Result<bool, Failure> {
         let is_partial = parts.definition().is_none();
         if is_partial {
@@ -162,8 +172,9 @@ impl Change<'_> {
         let mut existing = parts.group.ok_or_else(|| missing(&model.group.group_name))?;
         let mut wanted = existing.clone();
         self.apply(&mut wanted)?;
-        if wanted != existing {
-            broker.ask(groups::put_shared(Some(&existing), &wanted, version)).await?;
+        let needs_version = parts.has_peers && shared.is_some() && !matches!(self, Self::Create(_));
+        if wanted != existing || needs_version {
+            broker.ask(groups::put_shared(Some(&existing), &wanted, shared)).await?;
         }
         // A script that states the same settings again is told that nothing has changed.
         if matches!(self, Self::Create(_)) || self.code_may_change().is_none() {

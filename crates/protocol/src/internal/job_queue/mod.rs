@@ -15,7 +15,9 @@ pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
 pub use self::own_settings::OwnSettings;
 pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
-pub use self::versions::{SettingsVersion, VersionedSettings, Versions};
+pub use self::versions::{
+    SettingsVersion, SharedChange, StatedSettings, VersionedSettings, Versions,
+};
 use crate::deduplication::{self, DedupBy};
 use crate::group_settings::{
     Attributes, FAIRNESS_KEY, KEEP_FAILED, ON_EXPIRY, RESULTS, SLOTS, TOPICS,
@@ -218,7 +220,7 @@ pub struct Parts {
     /// Where the queue lives, if that was ever decided.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
-    /// The latest change of the settings, unless the broker is too old to merge them.
+    /// The latest change of the settings, unless the broker or a peer is too old to merge them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings_version: Option<SettingsVersion>,
 }

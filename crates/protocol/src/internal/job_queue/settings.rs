@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::versions::attribute;
 use super::{DAY_MS, DELAY_MAX_MS, keep_failed_ms};
 use crate::group_settings::{self as rows, Setting};
 use crate::internal::shell::quote;
@@ -233,6 +234,16 @@ impl Field {
         let (size, unit) =
             units.into_iter().find(|(size, _)| ms > 0 && ms % size == 0).unwrap_or((1, "ms"));
         format!("{}{unit}", ms / size)
+    }
+
+    /// Returns the name under which the setting has a version, unless it cannot change.
+    pub(super) fn name_in_group(&self) -> Option<String> {
+        match self.target {
+            Target::Ordered => None,
+            Target::Retries => Some("retryMaxTimes".to_owned()),
+            Target::RetryDelay | Target::MaxRetryDelay => Some("groupRetryPolicy".to_owned()),
+            Target::Attribute(row) => Some(attribute(row.key)),
+        }
     }
 
     fn read(&self, group: &SubscriptionGroupConfig) -> Option<Value> {
