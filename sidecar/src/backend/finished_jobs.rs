@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use waybill_protocol::handle::ReceiptHandle;
-use waybill_protocol::internal::turns::FinishedJobs;
+use waybill_protocol::internal::turns::{DeliveryMark, FinishedJobs};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::turns::{GroupLimits, TurnEnd};
 
 use super::error::BackendError;
 use super::service::MessageService;
-use crate::slots::hash;
 
 impl MessageService {
     /// Takes the deliveries whose outcomes have failed, each with its error.
@@ -28,8 +27,13 @@ impl MessageService {
                 error,
                 BackendError::Timeout | BackendError::Unavailable(_) | BackendError::Silent(_)
             ) {
-                let place = (topic, handle.topic_type, handle.queue_id, handle.offset);
-                by_broker.entry(&handle.broker_name).or_default().jobs.insert(hash(place));
+                let mark = DeliveryMark::of(
+                    &handle.topic_type.real_topic(group, topic),
+                    handle.queue_id.cast_unsigned(),
+                    handle.offset.cast_unsigned(),
+                    handle.pop_time,
+                );
+                by_broker.entry(&handle.broker_name).or_default().jobs.insert(mark);
             }
         }
         if by_broker.is_empty() || !self.may_have_shared_limit(group) {

@@ -158,3 +158,22 @@ def test_a_job_that_ends_frees_its_place_on_a_lost_broker(cluster: Homes) -> Non
     assert len(queue.receive(invisibleMs=600_000, waitMs=20_000)) == 1
     worker.call(f"leases/{job['receiptHandle']}/ack", {}, 503)
     assert queue.receive(waitMs=1000) == []
+
+
+def test_a_repeated_outcome_frees_no_place_of_another_job(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q", concurrencyLimit=2)
+    lost = cluster.brokers[2]
+    beside = cluster.add_sidecar(namesrvAddr=lost.address)
+    for _ in range(3):
+        beside.call(queue.messages, {"body": "x"})
+    long = {"invisibleMs": 600_000, "waitMs": 20_000}
+    (ended,) = queue.receive(**long)
+    queue.report("ack", ended)
+    for _ in range(2):
+        assert len(queue.receive(**long)) == 1
+    fill(queue)
+    assert queue.receive(waitMs=500) == []
+    lost.server.kill()
+    # The worker has not heard the first answer.
+    queue.report("ack", ended, 503)
+    assert queue.receive(waitMs=3000) == []

@@ -6,7 +6,7 @@ use waybill_protocol::group_settings as settings;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, is_private, may_have_results};
 use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::sessions::attempt_hash;
-use waybill_protocol::internal::turns::EndedLeases;
+use waybill_protocol::internal::turns::{CountedDeliveries, DeliveryMark, EndedLeases};
 use waybill_protocol::job::results;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
@@ -125,7 +125,7 @@ impl Receiver {
     ) -> (BrokerLeases, EndedLeases) {
         let topics = Arc::clone(&limiter.waiters.topics.lock());
         let _no_returns = limiter.waiters.counts.lock();
-        let ended =
+        let mut ended =
             self.ended_leases(group, limits, self.state.workers.spared_by(client).as_deref());
         let mut key_leases = Vec::new();
         if by_key {
@@ -135,9 +135,31 @@ impl Receiver {
             key_leases.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
             key_leases.truncate(REPORTED_KEYS_MAX);
         }
-        let leases = self.state.leases_of(&topics).saturating_add(ended.reserved.leases);
+        let (leases, counted) = self.live_leases(&topics);
+        ended.counted = counted;
+        let leases = leases.saturating_add(ended.reserved.leases);
         let version = memory.next_version(self.state.now());
         (BrokerLeases { leases, key_leases, version, ..BrokerLeases::default() }, ended)
+    }
+
+    /// Counts the leases, and names some under the same lock, so that the count has each of those.
+    fn live_leases(&self, topics: &[Arc<GroupTopic>]) -> (u32, CountedDeliveries) {
+        let mut leases = 0;
+        let mut counted = CountedDeliveries::default();
+        for of in topics {
+            let topic = self.state.catalog.topic_by_id(of.topic);
+            let Some(mut ledger) = of.open_ledger() else { continue };
+            let own = ledger.leases(self.state.now());
+            leases += own;
+            let Some(topic) = topic else { continue };
+            let now_ms = ledger.now_ms();
+            let live = ledger.unreleased().filter(|(_, _, lease)| lease.is_leased(now_ms));
+            let name = &topic.config.topic_name;
+            for (queue, offset, lease) in live.take(own.min(counted.room())) {
+                counted.add(DeliveryMark::of(name, queue, offset, lease.pop_time_ms));
+            }
+        }
+        (u32::try_from(leases).unwrap_or(u32::MAX), counted)
     }
 
     /// Asks the picker for the best level and its keys. The sidecar applies the group's limits.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::java_hash;
 use crate::remoting::Command;
 
 /// Ext field of TAKE_TURN: a hash of client id and attempt id.
@@ -25,6 +26,7 @@ const WATCH_LEASES: &str = "watchLeases";
 const WATCH_MS: &str = "watchMs";
 const ENDED_LEASES: &str = "endedLeases:";
 const FINISHED_JOBS: &str = "finishedJobs";
+const MARK_DIGITS: usize = 10;
 const ENDED_KEYS_MAX: usize = 1_024;
 
 /// In the response to QUERY_LOAD: the limits that the broker has now.
@@ -59,6 +61,61 @@ pub struct LeaseCount {
     pub keys: BTreeMap<u64, u32>,
 }
 
+/// Names one delivery among those of a group at one broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DeliveryMark(u64);
+
+impl DeliveryMark {
+    /// `topic` is the one that stores the message.
+    #[must_use]
+    pub fn of(topic: &str, queue: u32, offset: u64, pop_time_ms: i64) -> Self {
+        let mut mark = u64::from(java_hash(topic).cast_unsigned());
+        for part in [queue.into(), offset, pop_time_ms.cast_unsigned()] {
+            mark = (mark.rotate_left(29) ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        }
+        Self(mark >> (u64::BITS - 4 * MARK_DIGITS as u32))
+    }
+
+    fn digits(self) -> [u8; MARK_DIGITS] {
+        std::array::from_fn(|at| b"0123456789abcdef"[(self.0 >> (4 * at)) as usize % 16])
+    }
+}
+
+/// Up to [`Self::MAX`] of the deliveries in a count. Every turn passes them on and few read them,
+/// so they are one text.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountedDeliveries(String);
+
+impl CountedDeliveries {
+    /// The most deliveries that one broker names.
+    pub const MAX: usize = 256;
+
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the number of deliveries that can be added.
+    #[must_use]
+    pub fn room(&self) -> usize {
+        Self::MAX.saturating_sub(self.0.len() / MARK_DIGITS)
+    }
+
+    /// Adds a delivery.
+    pub fn add(&mut self, mark: DeliveryMark) {
+        self.0.extend(mark.digits().map(char::from));
+    }
+
+    /// Returns whether the count includes this delivery.
+    #[must_use]
+    pub fn contains(&self, mark: DeliveryMark) -> bool {
+        let (marks, _rest) = self.0.as_bytes().as_chunks::<MARK_DIGITS>();
+        let wanted = mark.digits();
+        marks.iter().take(Self::MAX).any(|digits| *digits == wanted)
+    }
+}
+
 /// Beside a broker's count: the leases that an outage has ended, and whose holders may return.
 ///
 /// A response has them under the empty name, and END_TURN under the name of each broker.
@@ -69,6 +126,9 @@ pub struct EndedLeases {
     pub reserved: LeaseCount,
     /// The rest.
     pub others: LeaseCount,
+    /// The live leases of the count. Only those leave it as [`FinishedJobs`].
+    #[serde(skip_serializing_if = "CountedDeliveries::is_empty")]
+    pub counted: CountedDeliveries,
 }
 
 /// In an END_TURN of no turn: jobs whose workers have finished, but could not tell their broker.
@@ -77,8 +137,8 @@ pub struct EndedLeases {
 pub struct FinishedJobs {
     /// The broker that has their leases.
     pub broker: String,
-    /// A hash of each job's place, by which a repeated outcome counts once.
-    pub jobs: BTreeSet<u64>,
+    /// Their deliveries.
+    pub jobs: BTreeSet<DeliveryMark>,
 }
 
 impl FinishedJobs {
@@ -159,7 +219,7 @@ impl EndedLeases {
     /// Returns whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.reserved.leases == 0 && self.others.leases == 0
+        self.reserved.leases == 0 && self.others.leases == 0 && self.counted.is_empty()
     }
 
     /// Reads the field. Without it, there are none.

@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use waybill_protocol::internal::turns::{EndedLeases, FinishedJobs};
+use waybill_protocol::internal::turns::{
+    CountedDeliveries, DeliveryMark, EndedLeases, FinishedJobs,
+};
 use waybill_protocol::remoting::TurnClaim;
 use waybill_protocol::remoting::turns::BrokerLeases;
 
@@ -18,7 +20,6 @@ use crate::rows::limits::PeerRow;
 const SILENT_MS: i64 = 60_000;
 const BROKERS_MAX: usize = 256;
 const CLAIMS_MAX: usize = 4_096;
-const FINISHED_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(in crate::core::receive) struct Peers {
@@ -31,8 +32,10 @@ pub(in crate::core::receive) struct Peers {
 struct Peer {
     row: PeerRow,
     silent_since_ms: Option<i64>,
-    /// The jobs in the row's count that have ended since, as their workers say.
-    finished: BTreeSet<u64>,
+    /// The deliveries in the row's count, as far as they are known.
+    counted: CountedDeliveries,
+    /// Those of them that have ended since, as their workers say.
+    finished: BTreeSet<DeliveryMark>,
 }
 
 impl Peer {
@@ -56,16 +59,18 @@ impl Peer {
 
 impl Peers {
     pub(super) fn restore(&mut self, broker: String, row: PeerRow) {
-        self.brokers.insert(broker, Peer { row, silent_since_ms: None, finished: BTreeSet::new() });
+        self.insert(broker, row, CountedDeliveries::default());
+    }
+
+    fn insert(&mut self, broker: String, row: PeerRow, counted: CountedDeliveries) {
+        let peer = Peer { row, silent_since_ms: None, counted, finished: BTreeSet::new() };
+        self.brokers.insert(broker, peer);
     }
 
     pub(super) fn note_finished(&mut self, finished: &FinishedJobs) {
         let Some(peer) = self.brokers.get_mut(&finished.broker) else { return };
-        for job in &finished.jobs {
-            if peer.finished.len() < FINISHED_MAX.min(peer.row.leases as usize) {
-                peer.finished.insert(*job);
-            }
-        }
+        // Any other had ended before the count, as when only the answer to its outcome was lost.
+        peer.finished.extend(finished.jobs.iter().filter(|job| peer.counted.contains(**job)));
     }
 
     /// Returns the row of a broker that has leases.
@@ -86,7 +91,13 @@ impl Peers {
     }
 
     /// Keeps the newer count. Returns whether the leases have changed.
-    pub(super) fn learn(&mut self, now_ms: i64, count: &BrokerLeases, ended: EndedLeases) -> bool {
+    pub(super) fn learn(
+        &mut self,
+        now_ms: i64,
+        count: &BrokerLeases,
+        mut ended: EndedLeases,
+    ) -> bool {
+        let counted = std::mem::take(&mut ended.counted);
         let counted_ms = now_ms - count.age_ms.clamp(0, SILENT_MS);
         let peer = self.brokers.get(&count.broker);
         // The same count again must neither bring finished jobs back nor let them count twice.
@@ -109,7 +120,7 @@ impl Peers {
         let row =
             PeerRow { version: count.version, counted_ms, leases: count.leases, key_leases, ended };
         let has_changed = !row.has_counts_of(old.unwrap_or(&PeerRow::default()));
-        self.restore(count.broker.clone(), row);
+        self.insert(count.broker.clone(), row, counted);
         has_changed
     }
 
