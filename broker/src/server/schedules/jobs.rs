@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::internal::consistent_hash::bucket_of;
+use waybill_protocol::internal::job_queue::UNIQUE_KEY;
 use waybill_protocol::internal::jobs::StatusesQuery;
-use waybill_protocol::internal::schedules::{Definition, JobTemplate, RefusalKind};
+use waybill_protocol::internal::schedules::{Definition, JobTemplate, Overlap, RefusalKind};
 use waybill_protocol::job::JobState;
 use waybill_protocol::message::java_hash;
 
@@ -27,6 +28,8 @@ use crate::server::send_once::planned::{self, SentJob};
 pub(super) struct Destination {
     topic: String,
     priority: Option<i32>,
+    /// A unique key may have to wait for another broker, and must not hold up other jobs.
+    has_unique_key: bool,
     /// The broker and the message queue of an order key, or the home of the topic.
     place: Option<(String, i32)>,
 }
@@ -54,7 +57,9 @@ impl Router {
             let queues = found.as_ref().map_err(BrokerError::clone)?;
             place = queues.get(bucket_of(java_hash(key), queues.len().max(1))).cloned();
         }
-        Ok(Destination { topic, priority: *priority, place })
+        let has_unique_key = definition.overlap == Overlap::Skip
+            || definition.job.properties.contains_key(UNIQUE_KEY);
+        Ok(Destination { topic, priority: *priority, has_unique_key, place })
     }
 }
 

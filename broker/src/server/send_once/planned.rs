@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::deduplication::{Deduplication, REPEATS, Receipts};
+use waybill_protocol::internal::repeats::NEEDS_CHECK;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::own;
 
@@ -20,8 +21,8 @@ pub(in crate::server) struct SentJob {
 
 /// Stores the messages whose ids no broker that responds knows, and returns a result for each.
 ///
-/// Unlike SEND_ONCE, it does not wait for a silent broker. The only other sender of these ids is a
-/// library of 0.4.0, which uses SEND_ONCE, and so has asked this broker.
+/// Unlike SEND_ONCE, it needs a silent broker only for a unique key. The only other sender of these
+/// ids is a library of 0.4.0, which uses SEND_ONCE, and so has asked this broker.
 pub(in crate::server) async fn send(
     broker: &Broker,
     topic: &TopicInfo,
@@ -39,7 +40,9 @@ pub(in crate::server) async fn send(
     if send.messages.is_empty() {
         return Ok(jobs);
     }
-    let command = Command::request(own::SEND_ONCE);
+    let mut command = Command::request(own::SEND_ONCE);
+    // Nobody would see the mark of an unchecked send. The schedule shows the error, and tries again.
+    command.ext.set(NEEDS_CHECK, "true");
     let keys = match Deduplication::of(&topic.config.attributes) {
         Some(policy) => stamp(&command, policy, &mut send),
         None => vec![None; send.messages.len()],

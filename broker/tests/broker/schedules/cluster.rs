@@ -161,6 +161,30 @@ async fn only_the_outage_of_its_own_broker_delays_a_schedule() {
     }
 }
 
+#[tokio::test]
+async fn a_unique_key_waits_for_the_broker_that_may_have_it() {
+    let cluster = Cluster::new(serde_json::json!({})).await;
+    let [home, _, away] = &cluster.rigs[..] else { panic!() };
+    let overlap = waybill_protocol::internal::schedules::Overlap::Skip;
+    ask(home, put("single", Definition { overlap, ..minutely(Missed::All) })).await;
+    ask(home, put("plain", minutely(Missed::All))).await;
+    let mut earlier = Rig::send_command("q", "earlier", None, "x");
+    let properties = format!("{}uniqueKey\u{1}cron/single\u{2}", earlier.ext.get("i").unwrap());
+    earlier.ext.set("i", properties);
+    away.ok(earlier).await;
+    let before = cluster.sent();
+    let new = || Vec::from_iter(cluster.sent().into_iter().filter(|id| !before.contains(id)));
+    cluster.set_reachable(2, false);
+    cluster.pass(MINUTE_MS).await;
+    assert_eq!(new(), ["plain/08:01"]);
+    assert!(get(home, "single").await.error.unwrap().contains("unique key"));
+    cluster.set_reachable(2, true);
+    while get(home, "single").await.error.is_some() {
+        cluster.pass(MINUTE_MS).await;
+    }
+    assert!(new().iter().all(|id| id.starts_with("plain/")));
+}
+
 /// Uses all three requests about schedules.
 pub(crate) fn answer() -> futures::future::LocalBoxFuture<'static, ()> {
     Box::pin(only_the_outage_of_its_own_broker_delays_a_schedule())
