@@ -42,6 +42,13 @@ impl Ledger {
         leases.sum()
     }
 
+    /// Returns the rows that the latest [`Ledger::leases`] has counted, by queue and offset.
+    pub(in crate::core) fn leased_rows(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
+        self.queues
+            .iter()
+            .flat_map(|(id, queue)| queue.leased_rows().map(|(offset, lease)| (*id, offset, lease)))
+    }
+
     /// Returns whether a holder has live leases from the receive with this attempt id.
     #[must_use]
     pub fn has_attempt(&self, now_ms: i64, holder: u32, attempt: u32) -> bool {

@@ -149,13 +149,10 @@ impl Receiver {
         for of in topics {
             let topic = self.state.catalog.topic_by_id(of.topic);
             let Some(mut ledger) = of.open_ledger() else { continue };
-            let own = ledger.leases(self.state.now());
-            leases += own;
+            leases += ledger.leases(self.state.now());
             let Some(topic) = topic else { continue };
-            let now_ms = ledger.now_ms();
-            let live = ledger.unreleased().filter(|(_, _, lease)| lease.is_leased(now_ms));
             let name = &topic.config.topic_name;
-            for (queue, offset, lease) in live.take(own.min(counted.room())) {
+            for (queue, offset, lease) in ledger.leased_rows().take(counted.room()) {
                 counted.add(DeliveryMark::of(name, queue, offset, lease.pop_time_ms));
             }
         }

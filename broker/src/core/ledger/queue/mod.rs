@@ -177,6 +177,12 @@ impl Queue {
         self.open.len() - self.expired - self.released.resting
     }
 
+    /// Returns the rows that consumers are working on.
+    pub(super) fn leased_rows(&self) -> impl Iterator<Item = (u64, &Lease)> {
+        let live = self.due.range((self.clock_ms.saturating_add(1), 0)..);
+        live.filter_map(|(_, offset)| Some((*offset, self.get(*offset)?)))
+    }
+
     /// Returns the number of messages that were released and wait for their retry.
     pub(super) fn resting(&self) -> usize {
         self.released.resting
