@@ -53,7 +53,7 @@ pub struct NewMessage {
     pub is_once: bool,
     /// It is stored only if every broker has denied its key. The messages of one send agree in this.
     pub needs_key_check: bool,
-    /// Its sender would repeat it after a failure, so the sidecar may do that at another broker.
+    /// Its sender would repeat it with `once` after a failure, and so wait for the same broker.
     pub is_repeatable: bool,
     /// This is a half message, which a transaction commits later.
     pub is_half: bool,

@@ -71,7 +71,8 @@ impl Messaging {
             Some(first) if first.needs_key_check => RepeatCheck::Key,
             _ => RepeatCheck::Usual,
         };
-        let is_repeatable = messages.iter().all(|message| message.is_repeatable);
+        let is_repeatable =
+            check == RepeatCheck::Usual && messages.iter().all(|message| message.is_repeatable);
         let now_ms = self.clock.now_ms();
         let refuse = |problem| self.refuse(&messages, problem);
         let topic = validate(&messages, &self.config.get(), now_ms).map_err(refuse)?;
@@ -99,23 +100,13 @@ impl Messaging {
         let mut results = Vec::with_capacity(messages.len());
         for request in requests {
             let batch = messages.iter_mut().skip(results.len()).take(request.messages.len());
-            let answer = if check != RepeatCheck::Usual {
+            let needs_probe = is_repeatable && self.messages.can_change_broker(&request);
+            let answer = if check != RepeatCheck::Usual || one_by_one {
+                let check = if needs_probe { RepeatCheck::AfterProbe } else { check };
                 let store = async move { self.messages.store(&request, check).await };
                 caller.in_time(Box::pin(store)).await
-            } else if is_repeatable && self.messages.can_change_broker(&request) {
-                let copy = request.clone();
-                let first = async move {
-                    if one_by_one {
-                        self.messages.send(request).await
-                    } else {
-                        self.messages.send_plain(request).await
-                    }
-                };
-                caller.in_time(Box::pin(self.messages.repeat_after(first, copy))).await
-            } else if one_by_one {
-                caller.in_time(self.messages.send(request)).await
             } else {
-                caller.in_time(self.messages.send_plain(request)).await
+                caller.in_time(self.messages.send_combined(request, needs_probe)).await
             };
             results.extend(batch.enumerate().map(|(at, message)| match &answer {
                 Ok(result) => sent_message(result, at, message),

@@ -60,7 +60,7 @@ def test_plain_sends_pass_a_frozen_broker_and_are_stored_once(cluster: Homes) ->
         names = [f"job-{number}" for number in range(30)]
         results = [send_as_library(queue, {"messageId": name})[0] for name in names]
     assert repeats(results) == [None] * 30
-    assert any(result.get("unchecked") for result in results)
+    assert not any(result.get("unchecked") for result in results)
     queue.sidecar = cluster.add_sidecar()
     until("every broker counts", lambda: "unavailable" not in queue.sidecar.call("queues/q"))
     assert queue.counts() == {"waiting": 31}

@@ -15,9 +15,7 @@ use waybill_protocol::deduplication::{
     Deduplication, REPEAT_INDEXES, REPEATS, Receipt, SENDER, UNCHECKED,
 };
 use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, Placement, is_queue_topic};
-use waybill_protocol::internal::repeats::{
-    ALLOWS_UNCHECKED, NEEDS_CHECK, TaggedReceipt, TaggedReceipts,
-};
+use waybill_protocol::internal::repeats::{NEEDS_CHECK, TaggedReceipt, TaggedReceipts};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
@@ -194,7 +192,7 @@ pub(super) async fn send(
         find_firsts(broker, &core, topic, (&keys, &ids_of(&send)), origin).await?;
     if let Some(by_id) = by_id {
         unchecked = unchecked.max(by_id.unchecked);
-        if unchecked > 0 && command.ext.get(ALLOWS_UNCHECKED).is_none() {
+        if unchecked > 0 {
             return Err(cannot_check("one does not answer; retry"));
         }
         claim.absorb(by_id.claim);

@@ -6,12 +6,10 @@ use crate::deduplication::Receipt;
 use crate::remoting::JsonBody;
 
 /// The field of a send that a broker must not store just after it has stood still, because the
-/// sidecar may have given up and stored it elsewhere. The response then has the field too.
+/// sender may have given up and stored it elsewhere. The response then has the field too.
 pub const MAY_BE_ABANDONED: &str = "mayBeAbandoned";
 /// The field of a send that is rejected, and not stored unchecked, if a broker cannot be asked.
 pub const NEEDS_CHECK: &str = "needsCheck";
-/// The field of SEND_ONCE that is stored unchecked, and not rejected, in that case.
-pub const ALLOWS_UNCHECKED: &str = "allowsUnchecked";
 
 /// A [`Receipt`] with the tag of its message. Each can be read as the other.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

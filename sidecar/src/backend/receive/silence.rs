@@ -27,6 +27,12 @@ impl MessageService {
         }
     }
 
+    /// Returns whether a broker answers a probe now.
+    pub(crate) async fn responds(&self, broker: &str) -> bool {
+        let probe = Command::request(request::GET_BROKER_CLUSTER_INFO);
+        self.ask(broker, probe, Duration::ZERO).await.is_ok()
+    }
+
     /// Calls a broker unless it is silent. The request may wait there for `wait`.
     pub(super) async fn ask(
         &self,

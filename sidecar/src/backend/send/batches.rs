@@ -12,6 +12,10 @@ use crate::backend::state::open_sends::SendBatch;
 use crate::backend::types::{SendRequest, SendResult};
 use crate::limits;
 
+fn check_of(needs_probe: bool) -> RepeatCheck {
+    if needs_probe { RepeatCheck::AfterProbe } else { RepeatCheck::Usual }
+}
+
 impl MessageService {
     /// Like [`Self::send`], but a small message may share its request with those of other callers.
     ///
@@ -20,10 +24,19 @@ impl MessageService {
     /// # Errors
     /// As for [`Self::send`]. A message is never rejected for the content of another.
     pub async fn send_plain(&self, request: SendRequest) -> Result<SendResult, BackendError> {
+        self.send_combined(request, false).await
+    }
+
+    /// Like [`Self::send_plain`]. With `needs_probe`, the batch has [`RepeatCheck::AfterProbe`].
+    pub(crate) async fn send_combined(
+        &self,
+        request: SendRequest,
+        needs_probe: bool,
+    ) -> Result<SendResult, BackendError> {
         let small = matches!(request.messages.as_slice(), [message]
             if message.body.len() + message.properties.len() <= limits::BATCHED_SEND_BYTES);
         if !small || !self.inner.config.get().enable_batch_send {
-            return self.send(request).await;
+            return Box::pin(self.store(&request, check_of(needs_probe))).await;
         }
         let mut home = None;
         if self.is_deduplicated(&request.topic) {
@@ -31,7 +44,7 @@ impl MessageService {
             home = self.home_queues(&route, &request).map(|queues| queues.start);
         }
         let (caller, result) = oneshot::channel();
-        if self.inner.open_sends.add(request, home, caller) {
+        if self.inner.open_sends.add(request, home, needs_probe, caller) {
             tokio::spawn(self.clone().send_open_batches());
         }
         result.await.unwrap_or_else(|_| Err(BackendError::unanswered_entry()))
@@ -54,7 +67,8 @@ impl MessageService {
     }
 
     /// Sends a batch and answers its callers, some of which may have stopped waiting.
-    async fn send_together(self, SendBatch { mut request, home, mut callers }: SendBatch) {
+    async fn send_together(self, batch: SendBatch) {
+        let SendBatch { mut request, home, needs_probe, mut callers } = batch;
         // The limits on calls bound these tasks only if they end with their last caller.
         let abandoned = async {
             for caller in &mut callers {
@@ -63,7 +77,7 @@ impl MessageService {
         };
         let result = tokio::select! {
             biased;
-            result = self.store(&request, RepeatCheck::Usual) => result,
+            result = self.store(&request, check_of(needs_probe)) => result,
             () = abandoned => return,
         };
         match result {
@@ -87,7 +101,12 @@ impl MessageService {
                 let messages = std::mem::take(&mut request.messages);
                 for (message, caller) in messages.into_iter().zip(callers) {
                     let request = SendRequest { messages: vec![message], ..request.clone() };
-                    self.spawn_sends(SendBatch { request, home, callers: vec![caller] });
+                    self.spawn_sends(SendBatch {
+                        request,
+                        home,
+                        needs_probe,
+                        callers: vec![caller],
+                    });
                 }
             }
             Err(error) => {

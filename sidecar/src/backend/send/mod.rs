@@ -3,7 +3,6 @@
 pub(crate) mod batches;
 mod deduplication;
 pub(crate) mod recall;
-mod repeat;
 pub(crate) mod transactions;
 
 use std::collections::HashSet;
@@ -12,9 +11,9 @@ use bytes::Bytes;
 use waybill_ops::budget::SMALL_BYTES;
 use waybill_protocol::deduplication::UNCHECKED;
 use waybill_protocol::internal::consistent_hash::bucket_of;
-use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
+use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, is_queue_topic};
 use waybill_protocol::internal::logs::NOT_SERVING;
-use waybill_protocol::internal::repeats::{ALLOWS_UNCHECKED, MAY_BE_ABANDONED, NEEDS_CHECK};
+use waybill_protocol::internal::repeats::{MAY_BE_ABANDONED, NEEDS_CHECK};
 use waybill_protocol::{
     deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
@@ -45,8 +44,11 @@ pub(crate) enum RepeatCheck {
     Key,
     /// Whether any has its id or key.
     Id,
-    /// Whether one that responds has its id.
-    IdIfPossible,
+    /// Like `Usual`, at a broker that has just answered a probe.
+    ///
+    /// A library repeats a send with `once`, which needs the very broker that may have stored it.
+    /// Only a send that a frozen broker has never got can go to another without running twice.
+    AfterProbe,
 }
 
 impl MessageService {
@@ -64,6 +66,16 @@ impl MessageService {
         Box::pin(self.store(&request, RepeatCheck::Usual)).await
     }
 
+    /// Returns whether any broker would do for a send. A log in an object store is soon back.
+    pub(crate) fn can_change_broker(&self, request: &SendRequest) -> bool {
+        let routes = &self.inner.routes;
+        let topic = &request.topic;
+        request.message_group.is_none()
+            && !routes.logs_can_move()
+            && routes.is_spread(topic)
+            && self.inner.topics.peek(topic).is_some_and(|known| is_queue_topic(&known.attributes))
+    }
+
     /// Like [`Self::send`], with a choice of what counts as a repeat.
     pub(crate) async fn store(
         &self,
@@ -72,12 +84,10 @@ impl MessageService {
     ) -> Result<SendResult, BackendError> {
         let mut command = command(request)?;
         let mut route = self.route(&request.topic).await?;
-        match check {
-            RepeatCheck::Key => command.ext.set(NEEDS_CHECK, "true"),
-            RepeatCheck::IdIfPossible => command.ext.set(ALLOWS_UNCHECKED, "true"),
-            RepeatCheck::Usual | RepeatCheck::Id => {}
+        if check == RepeatCheck::Key {
+            command.ext.set(NEEDS_CHECK, "true");
         }
-        if matches!(check, RepeatCheck::Id | RepeatCheck::IdIfPossible) {
+        if check == RepeatCheck::Id {
             // An older broker would ignore a field, but rejects a code.
             command.code = own::SEND_ONCE;
             if route.brokers.len() > 1 || route.is_partial {
@@ -87,12 +97,12 @@ impl MessageService {
         if request.message_group.is_some() && route.group_queues().is_none() {
             route = Box::pin(self.inner.routes.refreshed_topic(&request.topic)).await?;
         }
-        let refusal = match self.send_along(&route, request, &command).await {
+        let refusal = match self.send_along(&route, request, &command, check).await {
             Err(refusal) => refusal,
             sent => return sent,
         };
         match self.newer_route(&request.topic, &route, &refusal).await? {
-            Some(newer) => self.send_along(&newer, request, &command).await,
+            Some(newer) => self.send_along(&newer, request, &command, check).await,
             None => Err(refusal),
         }
     }
@@ -102,6 +112,7 @@ impl MessageService {
         route: &TopicRoute,
         request: &SendRequest,
         command: &Command,
+        check: RepeatCheck,
     ) -> Result<SendResult, BackendError> {
         let group = request.message_group.as_deref();
         let queues =
@@ -143,6 +154,12 @@ impl MessageService {
                 continue;
             }
             if group.is_none() && step < queues.len() && is_held_up(queue) {
+                continue;
+            }
+            if check == RepeatCheck::AfterProbe
+                && step < queues.len()
+                && !Box::pin(self.responds(&queue.broker_name)).await
+            {
                 continue;
             }
             let mut first_try = command.clone();

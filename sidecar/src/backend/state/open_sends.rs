@@ -17,13 +17,21 @@ pub(crate) struct SendBatch {
     pub(crate) request: SendRequest,
     /// Tells the broker that the keys of its messages lead to, if the topic is deduplicated.
     pub(crate) home: Option<usize>,
+    /// Whether it goes only to a broker that has just answered.
+    pub(crate) needs_probe: bool,
     /// One per message.
     pub(crate) callers: Vec<Caller>,
 }
 
 impl OpenSends {
     /// Adds a request with one message. Returns whether it is the first that waits.
-    pub(crate) fn add(&self, request: SendRequest, home: Option<usize>, caller: Caller) -> bool {
+    pub(crate) fn add(
+        &self,
+        request: SendRequest,
+        home: Option<usize>,
+        needs_probe: bool,
+        caller: Caller,
+    ) -> bool {
         let mut open = self.0.lock();
         let first = open.is_empty();
         let fits = |batch: &&mut SendBatch| {
@@ -33,13 +41,14 @@ impl OpenSends {
                 && batch.request.topic == request.topic
                 && batch.request.sender == request.sender
                 && batch.home == home
+                && batch.needs_probe == needs_probe
         };
         match open.iter_mut().rev().take(limits::SEND_BATCHES_SEARCHED).find(fits) {
             Some(batch) => {
                 batch.request.messages.extend(request.messages);
                 batch.callers.push(caller);
             }
-            None => open.push(SendBatch { request, home, callers: vec![caller] }),
+            None => open.push(SendBatch { request, home, needs_probe, callers: vec![caller] }),
         }
         first
     }
