@@ -106,6 +106,11 @@ impl Broker {
         for id in &self.effective_config().accepted_log_losses {
             rows.current.own.accept(id);
         }
+        if self.gate.known_logs.is_ephemeral() {
+            for id in rows.current.own.lost_ids() {
+                rows.current.own.accept(&id);
+            }
+        }
         let own = rows.current.own.clone();
         self.identity.has_lost.store(!own.lost.is_empty(), Ordering::Relaxed);
         let saved = rows.save(self.core().state.store());

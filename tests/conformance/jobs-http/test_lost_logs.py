@@ -159,3 +159,15 @@ def test_a_single_broker_hears_of_its_loss_from_the_operators_file(cluster: Clus
     erase(broker)
     broker.server.start()
     assert page(broker)["log"]["lost"] == [{"id": log["id"]}]
+
+
+def test_an_ephemeral_log_is_no_loss_although_the_peers_remember_it(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    broker = refusing_peers(stack, folder).brokers[1]
+    log_id = page(broker)["log"]["id"]
+    (folder_of(broker) / "known-logs.json").write_text(json.dumps({"*ephemeral": {}}))
+    erase(broker)
+    broker.server.start()
+    assert page(broker)["log"]["ended"] == [log_id]
+    assert not broker.server.metric(LOST)

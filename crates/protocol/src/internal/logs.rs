@@ -17,6 +17,8 @@ pub const NOT_SERVING: &str = "notServing";
 const HISTORY_MAX: usize = 16;
 /// The brokers whose logs are remembered.
 const BROKERS_MAX: usize = 256;
+/// The entry of a [`LogMemory`] that says that no log is meant to last. No broker has this name.
+const EPHEMERAL: &str = "*ephemeral";
 const ID_DIGITS: usize = 16;
 
 /// Returns whether the text has the form of a log's id.
@@ -144,6 +146,21 @@ impl LogMemory {
         self.0.is_empty()
     }
 
+    /// Returns whether the brokers are meant to lose their logs.
+    #[must_use]
+    pub fn is_ephemeral(&self) -> bool {
+        self.0.contains_key(EPHEMERAL)
+    }
+
+    /// Says whether the brokers are meant to lose their logs, whoever remembers those.
+    pub fn set_ephemeral(&mut self, is_ephemeral: bool) {
+        if is_ephemeral {
+            self.0.insert(EPHEMERAL.to_owned(), LogRecord::default());
+        } else {
+            self.0.remove(EPHEMERAL);
+        }
+    }
+
     /// Remembers the log that a broker reports, unless that would hide a loss.
     pub fn learn(&mut self, broker: &str, own: &OwnLog) {
         let known = self.0.get(broker);
@@ -175,7 +192,7 @@ impl LogMemory {
     /// Lets the brokers that were removed on purpose come back with any log.
     pub fn retire(&mut self, is_removed: impl Fn(&str) -> bool) {
         for (broker, record) in &mut self.0 {
-            if is_removed(broker) {
+            if broker != EPHEMERAL && is_removed(broker) {
                 let id = record.id.clone();
                 record.add_ended(&id);
             }

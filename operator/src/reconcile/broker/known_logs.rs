@@ -30,6 +30,8 @@ pub(super) fn revise(
             memory.learn(&pod.name(), own);
         }
     }
+    // A pod may be replaced before it was seen here, but after its peers have met it.
+    memory.set_ephemeral(broker.spec.storage.ephemeral);
     // Stopped brokers keep their logs, and ephemeral ones are meant to lose them.
     if !broker.is_stopped() {
         memory.retire(|name| broker.spec.storage.ephemeral || number_of(name) >= replicas);

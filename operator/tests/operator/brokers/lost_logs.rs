@@ -55,6 +55,9 @@ async fn a_single_broker_on_an_emptied_volume_is_degraded_until_the_loss_is_acce
 async fn ephemeral_storage_is_meant_to_be_lost() {
     let rig = rig(&json!({ "storage": { "ephemeral": true } }));
     rig.settle().await;
+    let config = rig.api.get("configmaps", SET).expect("the object exists");
+    let text = config["data"][KNOWN_LOGS_FILE].as_str().expect("a file before any pod's report");
+    assert!(serde_json::from_str::<LogMemory>(text).expect("a memory").is_ephemeral());
     report(&rig, 0, &start(&rig, 0, FIRST));
     rig.settle().await;
     assert_eq!(start(&rig, 0, SECOND).record.ended, [FIRST]);
