@@ -257,14 +257,23 @@ def test_an_ordered_queue_keeps_its_order(homes: Homes) -> None:
     for number in range(3):
         queue.send(str(number), messageGroup="key")
     (first,) = queue.receive(invisibleMs=600_000)
-    homes.run(f"queue move q --home {homes.other_than(homes.home('q'))}")
-    early = queue.sidecar.call(queue.messages, {"body": "3", "messageGroup": "key"}, 503)
-    assert early["error"]["retryable"]
+    old = homes.home("q")
+    new = homes.other_than(old)
+    homes.run(f"queue move q --home {new}")
+    # The running job may take longer than any sender waits.
+    for name in ("3", "cancelled", "4"):
+        queue.send(name, messageGroup="key", messageId=name)
+    assert queue.status("3")["state"] == "scheduled"
+    queue.sidecar.call(f"{queue.group}/jobs/cancelled/cancel", {})
+    assert "still moving" in refusal(homes.broker(new), f"queue move q --home {old}")
+    homes.broker(new).server.kill()
+    homes.broker(new).server.start()
+    queue.sidecar = homes.add_sidecar()
     assert queue.receive(waitMs=1_500) == []
     queue.report("ack", first)
     homes.run("queue move q --wait")
-    queue.send("3", messageGroup="key")
-    assert queue.finish(3) == ["1", "2", "3"]
+    queue.send("5", messageGroup="key")
+    assert queue.finish(5) == ["1", "2", "3", "4", "5"]
     assert "cannot be spread" in refusal(homes.broker(homes.home("q")), "queue move q --home none")
 
 

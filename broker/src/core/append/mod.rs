@@ -25,6 +25,7 @@ use crate::error::BrokerError;
 use admission::Admission;
 use deduplication::claims::Claims;
 use delay::deliver::Delays;
+use delay::held::Holds;
 use delay::recall_key::RecallKey;
 use transactions::state::Transactions;
 
@@ -32,6 +33,7 @@ use transactions::state::Transactions;
 pub struct Appender {
     state: Arc<State>,
     delays: Delays,
+    holds: Holds,
     pub(crate) recall_key: RecallKey,
     claims: Arc<Claims>,
     admission: Admission,
@@ -45,6 +47,7 @@ impl Appender {
         Ok(Self {
             state: Arc::clone(state),
             delays: Delays::new(config.timer_precision_ms),
+            holds: Holds::default(),
             recall_key: RecallKey::load(&state.store)?,
             claims: Arc::default(),
             admission: Admission::default(),

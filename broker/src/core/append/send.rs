@@ -57,7 +57,7 @@ impl Appender {
         due_ms: Option<u64>,
     ) -> Result<SendOutcome, BrokerError> {
         forget_delivery(&mut send.messages);
-        let delays = match due_ms {
+        let mut delays = match due_ms {
             Some(_) => vec![due_ms; send.messages.len()],
             None => self.delays_of(&send.topic, &mut send.messages)?,
         };
@@ -65,6 +65,11 @@ impl Appender {
         let is_parent = lite::is_parent(&topic);
         if is_parent && delays.iter().any(Option::is_some) {
             return Err(only_lite(&send.topic));
+        }
+        let first_due_ms = delays.first().copied().flatten();
+        let mut _no_release = None;
+        if self.state.holds_jobs_of(&topic) {
+            _no_release = Some(Box::pin(self.holds.last_release.read()).await);
         }
         let store_time = self.state.date();
         let mut encoded = Vec::with_capacity(send.messages.len());
@@ -84,7 +89,11 @@ impl Appender {
                 return Err(BrokerError::TopicNotFound(send.topic));
             }
             check_queue(&now, queue)?;
-            self.state.check_placement(&now)?;
+            self.state.check_home(&send.topic)?;
+            if self.state.holds_jobs_of(&now) {
+                let held_ms = self.time_of_held_job();
+                delays.iter_mut().for_each(|due_ms| *due_ms = due_ms.or(Some(held_ms)));
+            }
             let first = *next;
             let mut batch = Batch::for_payloads(encoded.len(), bytes);
             if is_parent {
@@ -120,8 +129,12 @@ impl Appender {
             queues.arrived(queue);
         }
         let first_offset = first_offset.or(committed.positions.first().copied()).unwrap_or(0);
-        let due_ms = delays.first().copied().flatten();
-        Ok(SendOutcome { queue_id: queue, first_offset, due_ms, positions: committed.positions })
+        Ok(SendOutcome {
+            queue_id: queue,
+            first_offset,
+            due_ms: first_due_ms,
+            positions: committed.positions,
+        })
     }
 
     /// Checks that the topic has not been deleted or replaced.
@@ -162,7 +175,7 @@ impl Appender {
                 send.topic
             )));
         }
-        self.state.check_placement(&topic)?;
+        self.state.check_home(&send.topic)?;
         let mut reservation = None;
         if self.may_refuse(&topic) {
             reservation = Box::pin(self.reserve(&topic, send)).await?;

@@ -2,12 +2,12 @@
 //!
 //! These locks may be taken under any other of the core.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use waybill_protocol::internal::job_queue::Placement;
+use waybill_protocol::internal::job_queue::{Placement, is_queue_topic};
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::topic::MessageType;
 use waybill_store::{Admit, Batch, Keyspace, Store};
@@ -32,6 +32,10 @@ pub(crate) struct Homes {
     removing: Mutex<Option<String>>,
     /// Signals a new placement to the task that moves queues.
     pub(crate) changed: Notify,
+    /// The queues that are moving, or may still hold jobs after a move. It is locked after the rows.
+    holding: RwLock<BTreeSet<String>>,
+    /// Signals a new placement to the task that releases those jobs.
+    pub(crate) may_release: Notify,
     /// Locked for the whole of a proposal, so that one broker never uses a ballot twice.
     pub(crate) proposing: tokio::sync::Mutex<()>,
 }
@@ -43,6 +47,10 @@ impl Drop for Removal<'_> {
     fn drop(&mut self) {
         *self.0.removing.lock() = None;
     }
+}
+
+fn is_moving(row: Option<&HomeRow>) -> bool {
+    row.and_then(|row| row.agreed.as_ref()).is_some_and(|placement| !placement.leaving.is_empty())
 }
 
 impl Homes {
@@ -67,6 +75,7 @@ impl Homes {
                 BrokerError::Internal(format!("cannot read the home of {name}: {error}"))
             })?;
             self.rows.write().insert(name.to_owned(), row);
+            self.holding.write().insert(name.to_owned());
             self.is_used.store(true, Ordering::SeqCst);
         }
         Ok(())
@@ -115,6 +124,25 @@ impl Homes {
         selected
     }
 
+    /// Returns the queues whose move has ended, and that may still hold jobs.
+    pub(crate) fn moved_and_holding(&self) -> Vec<String> {
+        let rows = self.rows.read();
+        let holding = self.holding.read();
+        holding.iter().filter(|name| !is_moving(rows.get(*name))).cloned().collect()
+    }
+
+    /// Lets the jobs of a queue pass again, unless another move has begun.
+    pub(in crate::core) fn end_hold(&self, name: &str) {
+        let rows = self.rows.read();
+        if !is_moving(rows.get(name)) {
+            self.holding.write().remove(name);
+        }
+    }
+
+    pub(in crate::core) fn is_moving(&self, name: &str) -> bool {
+        is_moving(self.rows.read().get(name))
+    }
+
     /// Returns whether this broker has voted for a placement of which it has not heard since.
     pub(crate) fn is_changing(&self, name: &str) -> bool {
         self.rows.read().get(name).is_some_and(|row| {
@@ -150,6 +178,9 @@ impl Homes {
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, &home::key(name), &value);
         drop(store.submit(batch));
+        if is_moving(Some(&row)) {
+            self.holding.write().insert(name.to_owned());
+        }
         rows.insert(name.to_owned(), row.clone());
         self.is_used.store(true, Ordering::SeqCst);
         Ok(row)
@@ -184,6 +215,7 @@ impl State {
             homes.edit(&self.store, name, |row| row.agreed = Some(new.clone()))?;
         }
         homes.changed.notify_one();
+        homes.may_release.notify_one();
         // A poll that waits here must find out that the jobs now go elsewhere.
         if let Some(topic) = self.catalog.topic(name) {
             for group_topic in self.topic_queues(topic.id).group_topics() {
@@ -224,24 +256,16 @@ impl State {
         }
     }
 
-    /// Rejects a send that the topic's placement does not allow here.
+    /// Returns whether a topic is that of an ordered job queue whose new jobs wait behind a move.
+    ///
+    /// They would overtake those of their order key that have yet to arrive.
     #[inline]
-    pub(in crate::core) fn check_placement(&self, topic: &TopicInfo) -> Result<(), BrokerError> {
-        if !self.catalog.homes.is_used() {
-            return Ok(());
-        }
-        let name = &topic.config.topic_name;
-        self.check_home(name)?;
-        let is_moving = self.catalog.homes.with(name, |placement| !placement.leaving.is_empty());
-        // A new job would overtake those of its order key that have yet to arrive.
-        if is_moving == Some(true)
-            && MessageType::of(&topic.config.attributes) != MessageType::Priority
-        {
-            return Err(BrokerError::PeerUnavailable(format!(
-                "the ordered job queue {name} is moving to its home, and takes jobs again once \
-                 the earlier ones have arrived; retry"
-            )));
-        }
-        Ok(())
+    pub(in crate::core) fn holds_jobs_of(&self, topic: &TopicInfo) -> bool {
+        let homes = &self.catalog.homes;
+        let attributes = &topic.config.attributes;
+        homes.is_used()
+            && homes.holding.read().contains(&topic.config.topic_name)
+            && is_queue_topic(attributes)
+            && MessageType::of(attributes) != MessageType::Priority
     }
 }

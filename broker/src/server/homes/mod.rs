@@ -41,8 +41,10 @@ impl Broker {
     /// Keeps this broker's placements current and carries them out, until the broker stops.
     pub(crate) fn run_homes(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let both = async { tokio::join!(exchange::run(self), moves::run(self)) };
-            self.stopping().run_until_cancelled(both).await;
+            let all = async {
+                tokio::join!(exchange::run(self), moves::run(self), moves::release_held_jobs(self))
+            };
+            self.stopping().run_until_cancelled(all).await;
         })
     }
 }

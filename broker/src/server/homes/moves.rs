@@ -42,6 +42,20 @@ pub(super) async fn run(broker: &Broker) {
     }
 }
 
+/// Lets ordered queues deliver the jobs that they have taken during a move.
+pub(super) async fn release_held_jobs(broker: &Broker) {
+    loop {
+        let core = broker.core();
+        let homes = &core.state.catalog().homes;
+        for queue in homes.moved_and_holding() {
+            if let Err(error) = Box::pin(core.append.release_held_jobs(&queue)).await {
+                warn!(queue, %error, "cannot queue the jobs sent during a move, retrying");
+            }
+        }
+        let _due = timeout(PAUSE, homes.may_release.notified()).await;
+    }
+}
+
 /// Works on one queue for a few seconds, and returns the number of messages that it has moved.
 async fn hand_over(broker: &Broker, queue: &str) -> Result<usize, BrokerError> {
     let core = broker.core();

@@ -93,6 +93,13 @@ pub(in crate::server) async fn place(
             HomeChoice::Broker(name) => {
                 if home != Some(name.as_str()) {
                     check_target(situation, name)?;
+                    // The jobs that have moved already would arrive behind those that have not.
+                    let is_moving = current.leaving.iter().any(|name| !members.is_gone(name));
+                    if is_ordered && is_moving && home.is_some() {
+                        return Err(BrokerError::Busy(format!(
+                            "the ordered job queue {queue} is still moving; retry after that move"
+                        )));
+                    }
                 }
                 at_home(situation, name, exists)
             }

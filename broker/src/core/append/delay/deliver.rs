@@ -70,7 +70,7 @@ impl Delays {
         Self { timer: Mutex::new(Timer::new(precision_ms / 2)), sooner: Notify::new() }
     }
 
-    fn schedule(&self, due_ms: impl Iterator<Item = u64>) {
+    pub(super) fn schedule(&self, due_ms: impl Iterator<Item = u64>) {
         let mut timer = self.timer.lock();
         let mut sooner = false;
         for due_ms in due_ms {
@@ -194,20 +194,30 @@ impl Appender {
         let task = tokio::spawn(async move {
             let claim = appender.borrow_delayed(&rows);
             rows.retain(|row| claim.has(row));
-            let cancellations = appender.state.cancellations_of(&rows)?;
-            let due = DueRows { rows, damaged: Vec::new(), lost: Vec::new(), cancellations };
-            let PendingDelivery { commit, queues, moved } = appender.link(&due);
-            commit.await?;
-            appender.state.cancelled_delays.remove(&due.cancellations);
-            queues.iter().for_each(|(key, topic)| topic.arrived(key.queue));
-            for (topic, count) in moved.into_values() {
-                if let Some(topic) = topic {
-                    appender.state.metrics.timer_moved(&topic.config.topic_name, count);
-                }
-            }
-            Ok::<_, BrokerError>(due.rows.len())
+            appender.deliver_claimed(rows).await
         });
         task.await.map_err(|error| BrokerError::Internal(error.to_string()))?
+    }
+
+    /// Durably moves messages that the caller has claimed to their queues. Returns their number.
+    pub(super) async fn deliver_claimed(
+        &self,
+        mut rows: Vec<ParkedMessage>,
+    ) -> Result<usize, BrokerError> {
+        let cancellations = self.state.cancellations_of(&rows)?;
+        let lost = rows.extract_if(.., |row| self.state.store.has_lost(row.position)).collect();
+        let due = DueRows { rows, damaged: Vec::new(), lost, cancellations };
+        let PendingDelivery { commit, queues, moved } = self.link(&due);
+        commit.await?;
+        self.state.cancelled_delays.remove(&due.cancellations);
+        queues.iter().for_each(|(key, topic)| topic.arrived(key.queue));
+        for (topic, count) in moved.into_values() {
+            if let Some(topic) = topic {
+                self.state.metrics.timer_moved(&topic.config.topic_name, count);
+            }
+        }
+        self.report_lost(&due.lost);
+        Ok(due.rows.len())
     }
 
     fn report_lost(&self, lost: &[ParkedMessage]) {
@@ -259,6 +269,13 @@ impl Appender {
         if let Some(found) = fresh {
             let all = found.len() < limits::TIMER_FRESH;
             rows.extend(timer.found_fresh(&readable(found, &mut damaged), all.then_some(until_ms)));
+        }
+        if self.state.catalog.homes.is_used() {
+            let is_held = |row: &mut ParkedMessage| {
+                let topic = self.state.catalog.topic_by_id(row.queue.topic);
+                topic.is_some_and(|topic| self.state.holds_jobs_of(&topic))
+            };
+            rows.extract_if(.., is_held).for_each(|row| timer.skip(row.position));
         }
         if let Some(next) = next {
             // The key starts with the due time, so this works even if the value is damaged.

@@ -136,6 +136,11 @@ impl Timer {
         free
     }
 
+    /// Takes a found row out of the batch. It is found again only after a [`Timer::schedule`].
+    pub fn skip(&mut self, position: u64) {
+        self.moving.remove(&position);
+    }
+
     /// Sets the due time of the first remaining row, once all due rows are done.
     pub fn set_next_due(&mut self, due_ms: Option<u64>) {
         self.earliest_ms = due_ms.unwrap_or(u64::MAX);

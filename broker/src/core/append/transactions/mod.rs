@@ -74,6 +74,13 @@ impl Appender {
             properties::set(&mut message.properties, properties::PGROUP, producer_group);
         }
         let Target { topic, queue, .. } = self.target(&send).await?;
+        // Its commit cannot be held, and would overtake the jobs that have yet to arrive.
+        if self.state.holds_jobs_of(&topic) {
+            return Err(BrokerError::PeerUnavailable(format!(
+                "the ordered job queue {} takes no transaction while it moves to its home; retry",
+                send.topic
+            )));
+        }
         let now = self.state.date();
         let first_check_ms = {
             let transactions = self.transactions.lock();
