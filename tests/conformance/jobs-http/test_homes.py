@@ -262,7 +262,8 @@ def test_an_ordered_queue_keeps_its_order(homes: Homes) -> None:
     homes.run(f"queue move q --home {new}")
     # The running job may take longer than any sender waits.
     for name in ("3", "cancelled", "4"):
-        queue.send(name, messageGroup="key", messageId=name)
+        job = {"body": name, "messageGroup": "key", "messageId": name}
+        until("it is taken", lambda job=job: codes(queue.send_list([job])) == ["OK"])
     assert queue.status("3")["state"] == "scheduled"
     queue.sidecar.call(f"{queue.group}/jobs/cancelled/cancel", {})
     assert "still moving" in refusal(homes.broker(new), f"queue move q --home {old}")

@@ -91,7 +91,7 @@ impl Appender {
             check_queue(&now, queue)?;
             self.state.check_home(&send.topic)?;
             if self.state.holds_jobs_of(&now) {
-                let held_ms = self.time_of_held_job();
+                let held_ms = self.hold(&send.topic)?;
                 delays.iter_mut().for_each(|due_ms| *due_ms = due_ms.or(Some(held_ms)));
             }
             let first = *next;

@@ -34,6 +34,8 @@ pub(crate) struct Homes {
     pub(crate) changed: Notify,
     /// The queues that are moving, or may still hold jobs after a move. It is locked after the rows.
     holding: RwLock<BTreeSet<String>>,
+    /// The moving queues whose leaving brokers are all known to take no more jobs.
+    announced: RwLock<BTreeSet<String>>,
     /// Signals a new placement to the task that releases those jobs.
     pub(crate) may_release: Notify,
     /// Locked for the whole of a proposal, so that one broker never uses a ballot twice.
@@ -139,6 +141,19 @@ impl Homes {
         }
     }
 
+    /// Records that all brokers of this placement know it.
+    pub(crate) fn set_announced(&self, name: &str, placement: &Placement) {
+        let rows = self.rows.read();
+        if rows.get(name).and_then(|row| row.agreed.as_ref()) == Some(placement) {
+            self.announced.write().insert(name.to_owned());
+        }
+    }
+
+    /// Returns whether a broker that a queue is leaving may still take its jobs.
+    pub(crate) fn awaits_announcement(&self, name: &str) -> bool {
+        self.is_moving(name) && !self.announced.read().contains(name)
+    }
+
     pub(in crate::core) fn is_moving(&self, name: &str) -> bool {
         is_moving(self.rows.read().get(name))
     }
@@ -178,6 +193,10 @@ impl Homes {
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, &home::key(name), &value);
         drop(store.submit(batch));
+        let home_of = |row: &HomeRow| row.agreed.as_ref()?.home.clone();
+        if home_of(&row) != home_of(&before) {
+            self.announced.write().remove(name);
+        }
         if is_moving(Some(&row)) {
             self.holding.write().insert(name.to_owned());
         }
@@ -260,7 +279,7 @@ impl State {
     ///
     /// They would overtake those of their order key that have yet to arrive.
     #[inline]
-    pub(in crate::core) fn holds_jobs_of(&self, topic: &TopicInfo) -> bool {
+    pub(crate) fn holds_jobs_of(&self, topic: &TopicInfo) -> bool {
         let homes = &self.catalog.homes;
         let attributes = &topic.config.attributes;
         homes.is_used()

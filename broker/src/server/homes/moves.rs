@@ -42,11 +42,23 @@ pub(super) async fn run(broker: &Broker) {
     }
 }
 
-/// Lets ordered queues deliver the jobs that they have taken during a move.
+/// Lets ordered queues take jobs during their move to this broker, and deliver those afterwards.
 pub(super) async fn release_held_jobs(broker: &Broker) {
     loop {
         let core = broker.core();
         let homes = &core.state.catalog().homes;
+        let is_arriving = |placement: &Placement| {
+            placement.home.as_deref() == Some(broker.name()) && !placement.leaving.is_empty()
+        };
+        for (queue, placement) in homes.select(is_arriving) {
+            let topic = core.state.catalog().topic(&queue);
+            if topic.is_some_and(|topic| core.state.holds_jobs_of(&topic))
+                && homes.awaits_announcement(&queue)
+                && peer::tell_its_brokers(broker, &queue, &placement).await
+            {
+                homes.set_announced(&queue, &placement);
+            }
+        }
         for queue in homes.moved_and_holding() {
             if let Err(error) = Box::pin(core.append.release_held_jobs(&queue)).await {
                 warn!(queue, %error, "cannot queue the jobs sent during a move, retrying");

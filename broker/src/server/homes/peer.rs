@@ -97,6 +97,7 @@ pub(super) async fn answer_here(
         PeerRequest::Receive { placement, definition } => {
             core.state.learn_placement(checked_name(&definition.group.group_name)?, placement)?;
             Box::pin(core.manage.complete_job_queue(Definition::clone(definition))).await?;
+            homes.may_release.notify_one();
         }
     }
     // An answer counts only once a restart would give the same.
@@ -132,6 +133,13 @@ pub(super) async fn ask(broker: &Broker, request: &PeerRequest) -> (Vec<PeerAnsw
         return (Vec::new(), true);
     }
     Box::pin(peers::ask(broker, &request.command())).await
+}
+
+/// Returns whether all other brokers of a queue have durably taken its placement.
+pub(super) async fn tell_its_brokers(broker: &Broker, queue: &str, placement: &Placement) -> bool {
+    let placements = BTreeMap::from([(queue.to_owned(), placement.clone())]);
+    let request = PeerRequest::Learn { placements, is_whole: false }.command();
+    Box::pin(peers::ask_about::<PeerAnswer>(broker, queue, &request)).await.1
 }
 
 /// Sends a request to one broker, which may be this one.

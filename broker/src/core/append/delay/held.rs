@@ -24,8 +24,20 @@ pub(in crate::core) struct Holds {
 }
 
 impl Appender {
-    /// Returns the due time for a job that is held now. It never falls, whatever the clock does.
-    pub(in crate::core::append) fn time_of_held_job(&self) -> u64 {
+    /// Returns the due time for a job that is held now.
+    pub(in crate::core::append) fn hold(&self, queue: &str) -> Result<u64, BrokerError> {
+        // A later job could reach the old broker, and then arrive ahead of this one.
+        if self.state.catalog.homes.awaits_announcement(queue) {
+            return Err(BrokerError::PeerUnavailable(format!(
+                "the ordered job queue {queue} is moving, and takes jobs once its former broker \
+                 has confirmed that; retry"
+            )));
+        }
+        Ok(self.time_of_held_job())
+    }
+
+    /// It never falls, whatever the clock does.
+    fn time_of_held_job(&self) -> u64 {
         let now_ms = self.now_unsigned();
         self.holds.latest_ms.fetch_max(now_ms, Ordering::SeqCst).max(now_ms)
     }
