@@ -11,6 +11,7 @@ pub mod disk;
 pub mod entropy;
 pub mod expectations;
 pub mod faults;
+mod homes;
 mod job_life;
 mod joins;
 pub mod known_bugs;

@@ -46,6 +46,9 @@ struct Args {
     /// Run jobs that wait for their children, on brokers that know each other.
     #[arg(long, conflicts_with_all = ["objects", "mixes", "outages", "script"])]
     joins: bool,
+    /// Run job queues with a home, spread ones and moving ones side by side.
+    #[arg(long, conflicts_with_all = ["objects", "mixes", "outages", "joins", "script"])]
+    homes: bool,
     /// Run a scripted situation, in which the seed draws only delays.
     #[arg(long, conflicts_with_all = ["objects", "mixes", "outages"])]
     script: Option<Script>,
@@ -82,6 +85,8 @@ impl Args {
             Family::Schedules
         } else if self.joins {
             Family::Joins
+        } else if self.homes {
+            Family::Homes
         } else if self.mixes {
             Family::Mixes
         } else if self.objects {
@@ -203,6 +208,9 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         command.arg("--joins");
     }
     command.args(args.mixes.then_some("--mixes"));
+    if args.homes {
+        command.arg("--homes");
+    }
     if args.schedules {
         command.arg("--schedules");
     }
@@ -227,6 +235,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         Family::Outages => "outages-",
         Family::Schedules => "schedules-",
         Family::Joins => "joins-",
+        Family::Homes => "homes-",
         Family::Script(_) => "script-",
     };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));

@@ -42,6 +42,8 @@ pub enum Family {
     Schedules,
     /// Jobs that wait for their children.
     Joins,
+    /// Job queues with a home, spread ones and moving ones.
+    Homes,
     /// One scripted situation.
     Script(Script),
 }
@@ -66,6 +68,7 @@ pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
             Family::Outages => runtime.block_on(crate::outages::live(seed, bug, &dir)),
             Family::Schedules => runtime.block_on(crate::schedules::live(seed, &dir)),
             Family::Joins => runtime.block_on(crate::joins::live(seed, bug, &dir)),
+            Family::Homes => runtime.block_on(crate::homes::live(seed, bug, &dir)),
             Family::Script(script) => runtime.block_on(scripts::live(script, seed, bug, &dir)),
             Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };
