@@ -15,7 +15,7 @@ use super::admission::ReadBan;
 use super::lite::survey::LiteView;
 use crate::core::ledger::{
     Allowance, Counts, Facts, GroupUsage, HolderLoad, Ledger, MessageRef, Projection, RateView,
-    Survey, WorkView, admit,
+    SparedJobs, Survey, WorkView, admit,
 };
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::fairness::fairness;
@@ -56,6 +56,8 @@ struct GroupView<'a> {
     /// The leases of brokers that cannot report their own.
     silent: Vec<PeerRow>,
     holder: HolderLoad,
+    /// The jobs that all free members leave to workers that are still away.
+    spared: Option<Arc<dyn SparedJobs>>,
     projection: Projection,
 }
 
@@ -161,7 +163,8 @@ impl<'a> GroupView<'a> {
         }
         let projection = Projection::default();
         let silent = receiver.silent_leases(group.id);
-        Self { receiver, group, group_topics, topic: None, silent, holder, projection }
+        let spared = receiver.spared_by_all(free_clients);
+        Self { receiver, group, group_topics, topic: None, silent, holder, spared, projection }
     }
 
     fn explain_topic(&mut self, group_topic: &Arc<GroupTopic>) -> Option<TopicWaiting> {
@@ -212,7 +215,8 @@ impl<'a> GroupView<'a> {
             receiver.check_readable(Some(group), Some(&topic)).err().map(ReadBan::reason)
         };
         self.topic = Some(topic.id);
-        let allowance = admit(Facts { closed, ..receiver.facts(group, &topic) }, self);
+        let spared = self.spared.clone();
+        let allowance = admit(Facts { closed, spared, ..receiver.facts(group, &topic) }, self);
         Some((ResolvedPop::unfiltered(group, &topic, group_topic), allowance))
     }
 

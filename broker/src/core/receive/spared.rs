@@ -18,7 +18,26 @@ struct EndedJob {
     is_spared: bool,
 }
 
+/// The jobs that each of several clients spares.
+#[derive(Debug)]
+struct SparedByAll(Vec<Arc<dyn SparedJobs>>);
+
+impl SparedJobs for SparedByAll {
+    fn contains(&self, lease: &Lease, now_ms: i64) -> bool {
+        self.0.iter().all(|spared| spared.contains(lease, now_ms))
+    }
+}
+
 impl Receiver {
+    /// Returns the jobs that none of these clients would take, if all are back from an outage.
+    pub(super) fn spared_by_all(&self, clients: &[Arc<str>]) -> Option<Arc<dyn SparedJobs>> {
+        if clients.is_empty() {
+            return None;
+        }
+        let each = clients.iter().map(|client| self.state.workers.spared_by(Some(client)));
+        Some(Arc::new(SparedByAll(each.collect::<Option<_>>()?)))
+    }
+
     /// Adds to `facts` what such a client leaves alone.
     #[cold]
     pub(super) fn spare(&self, of: &GroupTopic, spared: Arc<dyn SparedJobs>, facts: &mut Facts) {

@@ -1,6 +1,7 @@
 //! A worker that outlives its sidecar gets back the jobs that nobody else has begun.
 
 use waybill_broker::core::DeliveryStep;
+use waybill_protocol::blocked::Explanation;
 use waybill_protocol::deduplication::{BY, UNFINISHED, WINDOW};
 use waybill_protocol::group_settings::{
     EXPIRE_AFTER, FAIRNESS_KEY, MAX_KEY_LEASES, MAX_LEASES, RESULTS,
@@ -553,6 +554,28 @@ async fn the_first_worker_that_returns_leaves_the_others_time_to_reconnect() {
     }
     pass(&rig, 1).await;
     assert_eq!(pop(&rig, "a", true).await.unwrap().id(), "b", "its holder has died");
+}
+
+#[tokio::test]
+async fn a_job_that_is_left_to_a_missing_worker_has_a_reason_until_a_new_worker_comes() {
+    let rig = outage(true, 100).await;
+    vouch(&rig, "next", "a").await;
+    for (version, clients, expected) in [(1, &["a"][..], (0, 1)), (2, &["a", "new"], (1, 0))] {
+        let member = |id: &&str| MemberReport {
+            client: (*id).to_owned(),
+            group: "g".into(),
+            ..Default::default()
+        };
+        let member_list =
+            Some(MemberList { version, members: clients.iter().map(member).collect() });
+        let clients = VouchBody { sidecar_id: "next".into(), ..Default::default() };
+        let liveness = VouchRequest { clients, addresses: Default::default() };
+        let body = SidecarReport { liveness, member_list, reached_ms: [].into() };
+        rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
+        let answer = rig.ok(Explanation::request(Command::request(own::COUNT_MESSAGES))).await;
+        let waiting = Explanation::of(&answer).unwrap().groups["g"].waiting();
+        assert_eq!((waiting.deliverable, waiting.count("suspect")), expected);
+    }
 }
 
 #[tokio::test]
