@@ -192,6 +192,41 @@ POD_CANNOT_START = {
     "WaybillResourceDegraded": pod_cannot_start("Proxy", {"kind": "Proxy"}),
 }
 
+
+def ends(function: str, failed: Timeline, succeeded: Timeline) -> list[Series]:
+    labels = BROKER | READER | {"function": function}
+    return [
+        Series("waybill_function_outcomes_total", labels | {"outcome": "failed"}, failed),
+        Series("waybill_function_outcomes_total", labels | {"outcome": "succeeded"}, succeeded),
+    ]
+
+
+def attempts(
+    silence: Timeline, runs: int, longest: str = "15.0", lag: Timeline | None = None
+) -> list[Series]:
+    """One attempt runs, after `runs` that have all ended long ago, in the bucket `longest`."""
+    labels = BROKER | READER | BILL
+    return [
+        Series("waybill_function_silence_seconds", labels, silence),
+        Series("waybill_function_run_seconds_bucket", labels | {"le": "10.0"}, {0: 0}),
+        Series("waybill_function_run_seconds_bucket", labels | {"le": longest}, {0: runs}),
+        Series("waybill_function_run_seconds_bucket", labels | {"le": "+Inf"}, {0: runs}),
+        Series("waybill_function_run_seconds_count", labels, {0: runs}),
+        Series("rocketmq_consumer_lag_messages", BROKER | READER, lag or {0: 1}),
+        Series("rocketmq_consumer_inflight_messages", BROKER | READER, {0: 1}),
+    ]
+
+
+def waits(oldest: Timeline, limit: Timeline) -> list[Series]:
+    return [
+        Series("waybill_job_oldest_waiting_seconds", BROKER | READER, oldest),
+        Series("waybill_job_late_after_seconds", BROKER | READER, limit),
+    ]
+
+
+BILL = GROUP | {"function": "bill"}
+MAIL_WORKS = ends("mail", {0: 0}, {0: "+40"})
+
 CASES: dict[str, list[Case]] = {
     "WaybillBrokerDown": [*gauge("up", BROKER, 1, 0, 2), Silent(one("up", PROXY, step(1, 0)))],
     "WaybillLogLost": gauge("waybill_broker_log_lost", BROKER, 0, 1, 1),
@@ -240,6 +275,26 @@ CASES: dict[str, list[Case]] = {
         Fires(4200, SHOP | GROUP, outcomes(timed_out={0: 0, 20: 1, 50: 2, 80: 3})),
         Silent(outcomes(failed=step(0, "+2"), succeeded={0: "+1"})),
         Silent(outcomes(failed=step(0, 2), released=step(0, "+9"), succeeded={0: 0})),
+    ],
+    "WaybillFunctionFails": [
+        Fires(600, SHOP | BILL, [*MAIL_WORKS, *ends("bill", step(0, "+9"), {0: 0, 1: 5})]),
+        Fires(4200, SHOP | BILL, [*MAIL_WORKS, *ends("bill", {0: 0, 20: 1, 50: 2, 80: 3}, {0: 0})]),
+        Silent([*MAIL_WORKS, *ends("bill", step(0, "+2"), {0: "+1"})]),
+        Silent([*MAIL_WORKS, *ends("bill", step(0, 2), {0: 0})]),
+        Silent(ends("bill", step(0, "+9"), {0: 0})),  # WaybillJobsFail tells
+    ],
+    "WaybillWorkerStuck": [
+        Fires(900, SHOP | BILL, attempts(step(10, 301), runs=10), "5m 1s"),
+        Fires(900, SHOP | BILL, attempts(step(10, 601), runs=0, lag={0: "+2"}), "10m 1s"),
+        Silent(attempts(step(10, 7200), runs=10, longest="1800.0")),  # long jobs
+        Silent(attempts(step(10, 7200), runs=9)),  # too few runs to compare with
+        Silent(attempts(step(10, 7200), runs=0, lag=step(0, 5000))),  # a batch of long jobs
+        Silent(attempts({0: 30}, runs=0, lag={0: "+2"})),  # the job reports progress
+    ],
+    "WaybillJobsLate": [
+        Fires(120, SHOP | READER, waits(step(60, 301), limit={0: 300}), "5m 1s"),
+        Silent(waits(step(60, 301, 2), limit={0: 300})),
+        Silent(waits(step(60, 86_400), limit={0: None})),
     ],
     "WaybillWorkersDie": [
         Fires(900, SHOP | GROUP, outcomes(lost=step(0, "+1"), succeeded={0: 0})),

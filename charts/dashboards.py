@@ -14,10 +14,12 @@ GROUPS = '{$pods,consumer_group=~"$group"}'
 BUSY = f"sum by (consumer_group) (rocketmq_consumer_inflight_messages{GROUPS})"
 
 
-def quantiles(histogram):
-    """The median and the 95th percentile of each group."""
-    rates = f"sum by (le, consumer_group) (rate({histogram}_bucket{GROUPS}[$__rate_interval]))"
-    return [(f"histogram_quantile({n / 100}, {rates})", "{{consumer_group}} · p" + str(n)) for n in (50, 95)]
+def quantiles(histogram, *labels):
+    """The median and the 95th percentile of each group, or of each value of further labels."""
+    by = ["consumer_group", *labels]
+    rates = f"sum by (le, {', '.join(by)}) (rate({histogram}_bucket{GROUPS}[$__rate_interval]))"
+    legend = "".join("{{" + label + "}} · " for label in by)
+    return [(f"histogram_quantile({n / 100}, {rates})", f"{legend}p{n}") for n in (50, 95)]
 
 
 # File → title, what lists its pods, and its panels: (title, unit, [(query, legend)…]). "row" begins a row.
@@ -86,7 +88,9 @@ DASHBOARDS = {
         ("Waiting, by reason", "short", [
             (f"sum by (consumer_group, reason) (waybill_consumer_waiting_messages{GROUPS})", "{{consumer_group}} · {{reason}}")]),
         ("Age of the oldest job", "s", [
-            (f"max by (consumer_group) (waybill_consumer_oldest_unfinished_seconds{GROUPS})", "{{consumer_group}}")]),
+            (f"max by (consumer_group) (waybill_consumer_oldest_unfinished_seconds{GROUPS})", "{{consumer_group}}"),
+            (f"max by (consumer_group) (waybill_job_oldest_waiting_seconds{GROUPS})", "{{consumer_group}} · not begun"),
+            (f"max by (consumer_group) (waybill_job_late_after_seconds{GROUPS})", "{{consumer_group}} · late after")]),
         ("Wait before the first attempt", "s", quantiles("waybill_job_wait_seconds")),
         ("row", "Running"),
         ("Busy and free slots", "short", [
@@ -101,6 +105,14 @@ DASHBOARDS = {
         ("Dead letters", "short", [(f"sum by (consumer_group) (waybill_consumer_dead_letters{GROUPS})", "{{consumer_group}}")]),
         ("Refused sends, of all topics", "cpm", [
             ("60 * sum by (topic, reason) (rate(waybill_sends_refused_total{$pods}[$__rate_interval]))", "{{topic}} · {{reason}}")]),
+        ("row", "Functions"),
+        ("Outcomes, by function", "cpm", [
+            (f"60 * sum by (consumer_group, function, outcome) (rate(waybill_function_outcomes_total{GROUPS}[$__rate_interval])) > 0",
+             "{{consumer_group}} · {{function}} · {{outcome}}")]),
+        ("Wait, by function", "s", quantiles("waybill_function_wait_seconds", "function")),
+        ("Run time, by function", "s", quantiles("waybill_function_run_seconds", "function")),
+        ("Longest time without progress", "s", [
+            (f"max by (consumer_group, function) (waybill_function_silence_seconds{GROUPS})", "{{consumer_group}} · {{function}}")]),
     ]),
     "sidecar": ("Waybill / Proxies and sidecars", "waybill_sidecar_connections", [
         ("row", "Clients"),

@@ -134,6 +134,7 @@ impl Broker {
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),
+                self.index_jobs(),
                 self.keep_users(),
                 self.check_health()
             );

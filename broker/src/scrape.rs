@@ -233,6 +233,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         waiting.extend(part.backlog.topics.into_iter().map(|(topic, jobs)| (labels(topic), jobs)));
     }
     encode_waiting(&waiting, encoder)?;
+    crate::scrape_jobs::encode_lateness(broker, counts.iter().map(|(labels, _)| labels), encoder)?;
     type Value = fn(&Counts) -> u64;
     let gauges: [(&str, &str, Value); 6] = [
         (

@@ -29,6 +29,7 @@ type QueueOptions struct {
 	JobTimeout             time.Duration // the longest time of an attempt; by default 3 hours
 	StallTimeout           time.Duration // the longest time without progress or a checkpoint
 	ExpireAfter            time.Duration // no attempt begins later than this after a job is due
+	LateAfter              time.Duration // a job that waits longer raises an alert, and still runs
 	KeepFailed             time.Duration // a failed job can be redriven; by default for 30 days
 	KeepResults            time.Duration // a result stays at least, however short space is
 	ConcurrencyLimit       int           // the most running jobs, over all workers
@@ -53,6 +54,7 @@ type queueSettings struct {
 	jobSettings
 	Ordered                bool   `json:"ordered,omitzero"`
 	StallTimeoutMs         int64  `json:"stallTimeoutMs,omitzero"`
+	LateAfterMs            int64  `json:"lateAfterMs,omitzero"`
 	KeepFailedMs           int64  `json:"keepFailedMs,omitzero"`
 	KeepResultsMs          int64  `json:"keepResultsMs,omitzero"`
 	ConcurrencyLimit       int    `json:"concurrencyLimit,omitzero"`
@@ -83,6 +85,7 @@ func (o QueueOptions) settings() queueSettings {
 		},
 		Ordered:                o.Ordered,
 		StallTimeoutMs:         millis(o.StallTimeout),
+		LateAfterMs:            millis(o.LateAfter),
 		KeepFailedMs:           millis(o.KeepFailed),
 		KeepResultsMs:          millis(o.KeepResults),
 		ConcurrencyLimit:       o.ConcurrencyLimit,

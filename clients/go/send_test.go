@@ -93,7 +93,7 @@ func TestTheServerTakesEverySettingAndOption(t *testing.T) {
 		RetryJitterPercent: new(3), JobTimeout: time.Hour, StallTimeout: time.Minute,
 		ExpireAfter: 2 * time.Hour, KeepFailed: 3 * time.Hour, ConcurrencyLimit: 5,
 		TenantConcurrencyLimit: 4, RateLimit: "6/s", TenantRateLimit: "7/m", MaxUnfinished: 8,
-		MaxUnfinishedBytes: 9_000_000,
+		MaxUnfinishedBytes: 9_000_000, LateAfter: 5 * time.Minute,
 	})).With(waybill.Options{
 		Priority: new(0), Tenant: "acme", Delay: time.Minute, ExpireAfter: time.Hour, UniqueKey: "key",
 		UniqueUntilStarted: true, Retries: new(1), RetryDelay: 2 * time.Second,
@@ -104,7 +104,7 @@ func TestTheServerTakesEverySettingAndOption(t *testing.T) {
 	has("PUT", `"retries":0 "retryDelayMs":1000 "maxRetryDelayMs":2000 "retryJitterPercent":3
 		"jobTimeoutMs":3600000 "stallTimeoutMs":60000 "expireAfterMs":7200000 "keepFailedMs":10800000
 		"concurrencyLimit":5 "tenantConcurrencyLimit":4 "rateLimit":"6/s" "tenantRateLimit":"7/m"
-		"maxUnfinished":8 "maxUnfinishedBytes":9000000`)
+		"maxUnfinished":8 "maxUnfinishedBytes":9000000 "lateAfterMs":300000`)
 	has("POST", `"priority":0 "tenant":"acme" "delayMs":60000 "expireAfterMs":3600000 "uniqueKey":"key"
 		"uniqueUntil":"started" "retries":1 "retryDelayMs":2000 "maxRetryDelayMs":3000
 		"retryJitterPercent":0 "jobTimeoutMs":30000 "waybill-meta-a":"1"`)

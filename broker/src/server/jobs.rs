@@ -1,7 +1,9 @@
-//! Waybill's requests that cancel a single job, or change many.
+//! Waybill's requests that cancel a single job, or count or change many.
 
 use waybill_ops::access::remoting::READER;
+use waybill_protocol::internal::function_stats::QueueFunctions;
 use waybill_protocol::internal::jobs::{ACTION, ChangedJobs, JobAction, JobFilter};
+use waybill_protocol::internal::tallies::TallyQuery;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 use waybill_protocol::topic::perm;
@@ -37,7 +39,7 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
 }
 
-/// CHANGE_JOBS, and its older forms CANCEL_JOBS and RETRY_JOBS.
+/// CHANGE_JOBS, its newer form CHANGE_FOUND_JOBS, and its older forms CANCEL_JOBS and RETRY_JOBS.
 pub(super) async fn change_selected(broker: &Broker, command: &Command) -> HandlerResult {
     super::bounded_body(command)?;
     let (group, topic) = names(command)?;
@@ -77,6 +79,18 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
         }
     };
     Ok(ok().with_json(&page))
+}
+
+pub(super) async fn tally(broker: &Broker, command: &Command) -> HandlerResult {
+    super::bounded_body(command)?;
+    let mut query = command.json::<TallyQuery>()?;
+    limit_to_reader(&mut query.filter, command);
+    Ok(ok().with_json(&broker.core().inspect.tally_jobs(names(command)?, &query).await?))
+}
+
+pub(super) fn function_stats(broker: &Broker, command: &Command) -> HandlerResult {
+    let functions = broker.core().inspect.function_stats(names(command)?)?;
+    Ok(ok().with_json(&QueueFunctions { functions }))
 }
 
 /// Lets the reader that this broker's port has established replace the one in a filter.

@@ -236,7 +236,7 @@ def test_an_ordered_queue(site):
 def test_other_settings_are_logged_and_change_nothing(site, caplog):
     times = "retry_delay max_retry_delay job_timeout stall_timeout expire_after keep_failed"
     limits = "retries concurrency_limit tenant_concurrency_limit rate_limit tenant_rate_limit"
-    echo_on(site.queue(**dict.fromkeys(f"{times} {limits}".split(), 60))).send(1)
+    echo_on(site.queue(**dict.fromkeys(f"{times} late_after {limits}".split(), 60))).send(1)
     assert not caplog.text
     echo_on(site.queue(retries=3)).send(1)
     assert "waybill queue update q --retries 3" in caplog.text

@@ -47,6 +47,8 @@ export interface QueueOptions {
   stallTimeoutMs?: number | undefined;
   /** No attempt begins later than this after a job is due. */
   expireAfterMs?: number | undefined;
+  /** A job that waits longer raises an alert, and still runs. */
+  lateAfterMs?: number | undefined;
   /** The time for which a failed job can be redriven; by default 30 days. */
   keepFailedMs?: number | undefined;
   /** The time for which a result stays at least, however short space is. */

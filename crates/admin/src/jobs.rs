@@ -2,14 +2,18 @@
 
 mod cluster;
 mod merge;
+mod tally;
 
+use waybill_protocol::internal::function_stats::QueueFunctions;
 use waybill_protocol::internal::jobs::{
     ACTION, ChangedJobs, JobAction, JobFilter, JobPage, PageQuery,
 };
+use waybill_protocol::internal::tallies::{Tally, TallyQuery};
 use waybill_protocol::job::{JobList, JobName, JobState, JobStatus, status_request};
 use waybill_protocol::remoting::codes::{own, response};
 
 pub use self::cluster::{Brokers, Changed, Counted, Jobs, JobsError, Listed, Unavailable};
+pub use self::tally::{Measured, Tallied};
 use crate::Request;
 use crate::request::{field, with_fields};
 
@@ -41,7 +45,20 @@ pub fn count(group: &str, topic: &str) -> Request<JobPage> {
 
 fn page(group: &str, topic: &str, query: &PageQuery) -> Request<JobPage> {
     let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
-    Request::json(with_fields(own::BROWSE_JOBS, &fields).with_json(query))
+    let code =
+        if query.filter.has_newer_conditions() { own::SEARCH_JOBS } else { own::BROWSE_JOBS };
+    Request::json(with_fields(code, &fields).with_json(query))
+}
+
+fn tally(group: &str, topic: &str, query: &TallyQuery) -> Request<Tally> {
+    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
+    Request::json(with_fields(own::TALLY_JOBS, &fields).with_json(query))
+}
+
+/// Asks one broker for the outcomes and times of each function of a job queue.
+pub fn function_stats(group: &str, topic: &str) -> Request<QueueFunctions> {
+    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
+    Request::json(with_fields(own::FUNCTION_STATS, &fields))
 }
 
 /// Changes one page of the selected jobs on one broker.
@@ -53,6 +70,7 @@ pub fn change(
 ) -> Request<ChangedJobs> {
     // Older brokers know the first two requests, but would ignore a state or an error in them.
     let code = match (action, filter.state, &filter.error) {
+        _ if filter.has_newer_conditions() => own::CHANGE_FOUND_JOBS,
         (JobAction::Cancel, None, None) => own::CANCEL_JOBS,
         (JobAction::Retry, None, None) => own::RETRY_JOBS,
         _ => own::CHANGE_JOBS,

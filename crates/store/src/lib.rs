@@ -52,6 +52,7 @@ mod tools;
 
 pub use api::Store;
 pub use api::find::by_property::{KeyCounts, KeyPage};
+pub use api::find::indexed::Direction;
 pub use api::find::{Location, Lookup};
 pub use api::read_ahead::ReadAhead;
 pub use api::status::Health;

@@ -99,6 +99,11 @@ pub struct ConsumerGroupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::KEEP_RESULTS.least(), max = settings::KEEP_RESULTS.most()))]
     pub keep_results_ms: Option<i64>,
+    /// The wait in the queue after which a job counts as late and raises an alert, in
+    /// milliseconds. If absent, no job is late.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::LATE_AFTER.least(), max = settings::LATE_AFTER.most()))]
+    pub late_after_ms: Option<i64>,
     /// Whether deliveries have the property `WAYBILL_DELIVERY`, with which a worker on any client
     /// can report over HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -96,6 +96,10 @@ pub struct JobQueueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('8760h')").message("must be from 1s to 8760h"))]
     pub expire_after: Option<Duration>,
+    /// The wait in the queue after which a job counts as late, which raises an alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('8760h')").message("must be from 1s to 8760h"))]
+    pub late_after: Option<Duration>,
     /// How long a failed job stays. Defaults to 720h, which is 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('87600h')").message("must be from 1s to 87600h"))]

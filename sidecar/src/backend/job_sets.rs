@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use waybill_admin::jobs::{Brokers, Counted, Jobs, JobsError};
+use waybill_admin::jobs::{Brokers, Counted, Jobs, JobsError, Tallied};
 use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::jobs::{Statuses, StatusesQuery};
+use waybill_protocol::internal::tallies::TallyQuery;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
 
@@ -45,6 +46,21 @@ impl MessageService {
             counted = brokers.jobs().counts().await;
         }
         counted.map_err(|error| brokers.error(error))
+    }
+
+    /// Counts the selected jobs by state, and in groups.
+    pub(crate) async fn tally_jobs(
+        &self,
+        (group, topic): (&str, &str),
+        TallyQuery { filter, by, max }: &TallyQuery,
+    ) -> Result<Tallied, BackendError> {
+        let brokers = self.topic_brokers(group, topic).await?;
+        let mut tallied = brokers.jobs().tally(filter, *by, *max).await;
+        if brokers.have_changed() {
+            let brokers = self.topic_brokers(group, topic).await?;
+            tallied = brokers.jobs().tally(filter, *by, *max).await;
+        }
+        tallied.map_err(|error| brokers.error(error))
     }
 
     /// Asks one broker for many jobs. It waits for the first end among those that it has.

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 
 use futures::future::join_all;
 use serde_json::Value;
-use waybill_admin::jobs::{Changed, Counted, Listed, Unavailable};
+use waybill_admin::jobs::{Changed, Listed, Tallied, Unavailable};
 use waybill_protocol::internal::jobs::{IDS_MAX, JobAction, JobFilter};
+use waybill_protocol::internal::tallies::{GROUPS_MAX, Grouping, TallyQuery};
 use waybill_protocol::job::{JobName, JobState, LIST_MAX};
 use waybill_protocol::remoting::JobSelection;
 
@@ -63,12 +64,34 @@ pub(super) async fn statuses(call: &Call<'_>) -> Reply {
 }
 
 pub(super) async fn counts(call: &Call<'_>) -> Reply {
+    let mut query = call.query()?;
+    let max = query.remove("max").as_ref().and_then(Value::as_u64).unwrap_or(LIST_DEFAULT);
+    let Some(max) = usize::try_from(max).ok().filter(|max| (1..=GROUPS_MAX).contains(max)) else {
+        return Err(Failure::invalid(format!("max must be from 1 to {GROUPS_MAX}")));
+    };
+    let by = query.remove("by").as_ref().and_then(Value::as_str).map(grouping).transpose()?;
+    let wanted: JobChange = serde_json::from_value(query.into()).map_err(|_| Problem::Defect)?;
+    let query = TallyQuery { filter: filter(&wanted)?, by, max };
     let (group, topic) = (call.group()?, call.topic()?);
     let of = Subscription { group: &group, topic: &topic };
-    let Counted { counts, approximate, unavailable } =
-        call.core.count_job_states(&call.caller(), of).await?;
-    let (approximate, unavailable) = (approximate.then_some(true), missing(unavailable));
-    Ok(json(&CountsAnswer { counts: counts.into(), approximate, unavailable }))
+    let Tallied { counted, groups, has_more_groups } =
+        call.core.count_job_states(&call.caller(), of, query).await?;
+    Ok(json(&CountsAnswer {
+        counts: counted.counts.into(),
+        groups: by.map(|_| groups.into_iter().map(Into::into).collect()),
+        more_groups: has_more_groups.then_some(true),
+        approximate: counted.approximate.then_some(true),
+        unavailable: missing(counted.unavailable),
+    }))
+}
+
+fn grouping(word: &str) -> Result<Grouping, Failure> {
+    Grouping::of_word(word).ok_or_else(|| {
+        Failure::invalid(format!(
+            "by must be one of {}",
+            Grouping::ALL.map(Grouping::word).join(", ")
+        ))
+    })
 }
 
 pub(super) async fn list(call: &Call<'_>) -> Reply {
@@ -78,7 +101,7 @@ pub(super) async fn list(call: &Call<'_>) -> Reply {
         return Err(Failure::invalid(format!("max must be from 1 to {LIST_MAX}")));
     };
     let with_messages = includes_message(query.remove("include").as_ref())?;
-    // The other parameters are texts that a change takes too.
+    // The other parameters are those that a change takes too.
     let wanted: JobChange = serde_json::from_value(query.into()).map_err(|_| Problem::Defect)?;
     state(wanted.state.as_deref().unwrap_or_default())?;
     let (filter, cursor) = (filter(&wanted)?, wanted.cursor.as_deref());
@@ -119,10 +142,13 @@ async fn add_messages(call: &Call<'_>, of: Subscription<'_>, jobs: &mut [Job]) {
 
 pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     let wanted: JobChange = parse(&call.body)?;
-    let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some());
+    let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some())
+        || wanted.since.is_some()
+        || wanted.until.is_some();
     if has_condition == wanted.all.unwrap_or(false) {
         return Err(Failure::invalid(
-            "select the jobs by id, key, tag, tenant, error or state, or else with all: true",
+            "select the jobs by id, key, tag, tenant, error, cause, since, until or state, or \
+             else with all: true",
         ));
     }
     let (filter, cursor) = (filter(&wanted)?, wanted.cursor.as_deref());
@@ -144,9 +170,17 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     }))
 }
 
-fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 6] {
-    let JobChange { id, key, tag, tenant, error, state, .. } = wanted;
-    [("id", id), ("key", key), ("tag", tag), ("tenant", tenant), ("error", error), ("state", state)]
+fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 7] {
+    let JobChange { id, key, tag, tenant, error, cause, state, .. } = wanted;
+    [
+        ("id", id),
+        ("key", key),
+        ("tag", tag),
+        ("tenant", tenant),
+        ("error", error),
+        ("cause", cause),
+        ("state", state),
+    ]
 }
 
 fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
@@ -157,7 +191,8 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
             return Err(Failure::invalid(advice));
         }
     }
-    let JobChange { id, key, tag, tenant, error, .. } = wanted.clone();
+    let JobChange { id, key, tag, tenant, error, cause, .. } = wanted.clone();
+    let time_ms = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let dry_run = wanted.dry_run.unwrap_or(false);
     let selection = JobSelection { id, key, tenant, tags: tag, dry_run, ..JobSelection::default() };
     Ok(JobFilter {
@@ -165,6 +200,9 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
         state: wanted.state.as_deref().map(state).transpose()?,
         error,
         reader: None,
+        cause,
+        since_ms: wanted.since.map(time_ms),
+        until_ms: wanted.until.map(time_ms),
     })
 }
 

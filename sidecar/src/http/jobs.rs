@@ -119,6 +119,7 @@ pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
         message_id: status.message_id,
         topic: topic.to_owned(),
         tag,
+        tenant: job.tenant,
         keys: status.keys,
         attempts: status.attempts,
         broker: status.broker,

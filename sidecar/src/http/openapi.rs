@@ -162,7 +162,8 @@ fn parameters(route: &Route) -> Vec<Value> {
             ValueType::Texts => json!({ "type": "array", "items": text }),
             ValueType::Number => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
         };
-        let required = *name == "state" || (*name == "after" && route.operation == Operation::Read);
+        let required = (*name == "state" && route.operation == Operation::List)
+            || (*name == "after" && route.operation == Operation::Read);
         all.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
     }
     if ["{topic}", "{group}", "{queue}", "/sessions"].iter().any(|name| route.path.contains(name)) {

@@ -1,8 +1,9 @@
 //! Counts, lists and changes the jobs of a group, for a caller who may consume them.
 
-use waybill_admin::jobs::{Changed, Counted, Listed};
+use waybill_admin::jobs::{Changed, Listed, Tallied};
 use waybill_ops::budget::Charge;
 use waybill_protocol::internal::jobs::{JobAction, JobFilter};
+use waybill_protocol::internal::tallies::TallyQuery;
 
 use super::{Caller, Messaging, Problem, Subscription};
 use crate::access::Operation;
@@ -12,9 +13,11 @@ impl Messaging {
         &self,
         caller: &Caller,
         of: Subscription<'_>,
-    ) -> Result<Counted, Problem> {
+        mut query: TallyQuery,
+    ) -> Result<Tallied, Problem> {
         let _permit = self.admit_to_jobs(caller, of, Operation::ReadJobs)?;
-        Ok(self.messages.job_counts(of.group, of.topic).await?)
+        query.filter = self.filter_of(caller, of, &query.filter);
+        Ok(self.messages.tally_jobs((of.group, of.topic), &query).await?)
     }
 
     pub(crate) async fn list_jobs(

@@ -42,7 +42,8 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
             ("Limits", "concurrency-limit rate-limit tenant-concurrency-limit tenant-rate-limit"),
             (
                 "Backlog",
-                "expire-after keep-failed keep-results max-unfinished max-unfinished-bytes",
+                "expire-after late-after keep-failed keep-results max-unfinished \
+                 max-unfinished-bytes",
             ),
         ],
     ),
@@ -96,7 +97,7 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
         &[
             ("Limits", "max-leases max-rate priority-factor"),
             ("Tenants", "fairness-key fairness-weights max-key-leases max-key-rate"),
-            ("Backlog", "paused expire-after on-expiry keep-failed keep-results topics"),
+            ("Backlog", "paused expire-after on-expiry late-after keep-failed keep-results topics"),
             (
                 "Leases",
                 "renew invisible-duration consume-timeout-minutes renew-max-time batch-max \

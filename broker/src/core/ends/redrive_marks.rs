@@ -65,6 +65,23 @@ impl RedriveMarks {
         offsets.find(|offset| !table.has(queue, *offset)).unwrap_or(offsets.end)
     }
 
+    /// Returns all of `offsets` that have no mark.
+    pub(in crate::core) fn open_among(&self, queue: QueueKey, offsets: Range<u64>) -> Vec<u64> {
+        let table = self.0.lock();
+        let blocks = table.topics.get(&queue.topic);
+        let mut open = Vec::new();
+        for number in offsets.start / BLOCK..offsets.end.div_ceil(BLOCK) {
+            let part = offsets.start.max(number * BLOCK)..offsets.end.min((number + 1) * BLOCK);
+            match blocks.and_then(|blocks| blocks.get(&(queue.queue, number))) {
+                None => open.extend(part),
+                Some(bits) => open.extend(part.filter(|offset| {
+                    bits.get(byte_of(*offset)).is_none_or(|byte| byte & bit_of(*offset) == 0)
+                })),
+            }
+        }
+        open
+    }
+
     /// Returns the number of marked dead letters at or after `min`.
     pub(in crate::core) fn count(&self, queue: QueueKey, min: u64) -> u64 {
         self.0.lock().count(queue, min)

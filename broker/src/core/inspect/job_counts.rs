@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use waybill_protocol::internal::function_stats::FunctionStats;
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::job::JobState;
 use waybill_store::QueueKey;
@@ -49,6 +50,16 @@ struct Counting<'a> {
 }
 
 impl Inspector {
+    /// Returns the outcomes and times of each function of a job queue.
+    pub(crate) fn function_stats(
+        &self,
+        (group, topic): (&str, &str),
+    ) -> Result<Vec<FunctionStats>, BrokerError> {
+        let of =
+            self.state.find_group_topic(self.state.group(group)?.id, self.state.topic(topic)?.id);
+        Ok(of.and_then(|of| Some(of.stats.functions.as_ref()?.snapshot())).unwrap_or_default())
+    }
+
     /// Returns the counts, and whether the bound on the work has left one of them inexact.
     pub(crate) async fn job_counts(
         &self,

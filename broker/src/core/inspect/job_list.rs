@@ -3,20 +3,18 @@
 //! A cursor has a point for each queue, so a job that keeps its state is listed exactly once.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use waybill_protocol::internal::jobs::{JobPage, ListPoint, ListedJob, PageQuery};
-use waybill_protocol::job::{JobRecord, JobState, JobStatus, LIST_MAX, results};
-use waybill_protocol::message::properties;
+use waybill_protocol::job::{JobRecord, JobState, LIST_MAX};
 use waybill_store::{Location, QueueKey};
 
 use super::Inspector;
 use super::job_filter::Conditions;
-use super::job_sources::{Scan, Source};
-use super::job_status::peek_property;
+use super::job_scan::{Scan, position};
+use super::job_sources::Source;
 use super::members::ClientDirectory;
 use crate::core::settle::results::key_of_id;
-use crate::core::state::positions::Match;
-use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 
 /// The most steps through a source, beside the two that each queue needs to find its first job.
@@ -34,12 +32,13 @@ struct QueueRest {
     found: VecDeque<Location>,
     /// The start of the step that follows `found`.
     next: Option<ListPoint>,
+    /// The point at which the range of time ends.
+    end: ListPoint,
 }
 
 struct Listing<'a> {
     scan: Scan<'a>,
     topic: Option<&'a str>,
-    conditions: Conditions<'a>,
     page: JobPage,
     steps_left: usize,
     bytes: usize,
@@ -58,14 +57,14 @@ impl Inspector {
             let reason = "finished jobs leave no trace; switch the group's results on";
             return Err(BrokerError::InvalidParameter(reason.into()));
         };
-        let scan =
-            Scan { inspector: self, group: &group, state, source: Source::of(state, &group) };
         let conditions = Conditions::new(&query.filter, &group)?;
+        let source = Source::of(state, &group);
+        let scan = Scan { inspector: self, group: &group, conditions: &conditions, state, source };
         let rests = self.queues_to_list(scan, topic, query).await?;
         let page =
             JobPage { next: query.from.clone(), reached: Some(i64::MIN), ..JobPage::default() };
         let steps_left = STEPS_MAX + 2 * rests.len();
-        let mut listing = Listing { scan, topic, conditions, page, steps_left, bytes: 0 };
+        let mut listing = Listing { scan, topic, page, steps_left, bytes: 0 };
         listing.fill(rests, query.max.min(LIST_MAX)).await?;
         if scan.source == Source::DeadLetters {
             for listed in &mut listing.page.jobs {
@@ -107,15 +106,14 @@ impl Inspector {
             if let Some(named) = &mut named {
                 named.sort_by_key(|it| source.order(it).1);
             }
-            let count =
-                if matches!(source, Source::Ledger | Source::Notes) { queues(&topic) } else { 1 };
-            for queue in 0..count {
+            for queue in 0..source.queues(&topic) {
                 let key = QueueKey { topic: topic.id, queue };
-                let from = query.from.get(&queue).copied().unwrap_or_default();
+                let Range { start, end } = scan.points_in_time(key)?;
+                let from = query.from.get(&queue).copied().unwrap_or_default().max(start);
                 let is_wanted =
                     |it: &Location| source.order(it).1 >= from && scan.may_want(key, it);
                 let found = named.iter().flatten().copied().filter(is_wanted).collect();
-                rests.push(QueueRest { key, found, next: named.is_none().then_some(from) });
+                rests.push(QueueRest { key, found, next: named.is_none().then_some(from), end });
             }
         }
         Ok(rests)
@@ -160,7 +158,7 @@ impl Listing<'_> {
     /// Searches a queue up to its next candidate or its end. Returns `false` at the bound.
     async fn find_next(&mut self, rest: &mut QueueRest) -> Result<bool, BrokerError> {
         while rest.found.is_empty()
-            && let Some(from) = rest.next
+            && let Some(from) = rest.next.filter(|from| *from < rest.end)
         {
             if from != ListPoint::default() {
                 self.page.next.insert(rest.key.queue, from);
@@ -169,7 +167,11 @@ impl Listing<'_> {
             self.steps_left = steps_left;
             tokio::task::yield_now().await;
             let (found, next) = self.scan.step(rest.key, from)?;
-            rest.found = found.into_iter().filter(|it| self.scan.may_want(rest.key, it)).collect();
+            let is_wanted = |location: &Location| {
+                self.scan.source.order(location).1 < rest.end
+                    && self.scan.may_want(rest.key, location)
+            };
+            rest.found = found.into_iter().filter(is_wanted).collect();
             rest.next = next;
         }
         Ok(true)
@@ -177,46 +179,14 @@ impl Listing<'_> {
 
     /// Returns the status of a candidate, if it belongs into the list.
     async fn read(&mut self, location: Location) -> Result<Option<JobRecord>, BrokerError> {
-        let Scan { inspector, group, source, .. } = self.scan;
-        tokio::task::coop::consume_budget().await;
-        let payload = inspector.state.search_body(position(&location), &mut self.bytes).await?;
-        self.bytes += payload.as_ref().map_or(0, |payload| payload.len()).max(READ_BYTES_MIN);
-        let Some(payload) = payload else { return Ok(None) };
-        let job = match location {
-            Location::Parked(_, row) => {
-                inspector.scheduled_status(group, &row, &payload, row.time_ms)
-            }
-            Location::Queued(key, entry) => {
-                let found = Match { queue: key.queue, entry, payload: payload.clone() };
-                match source {
-                    Source::DeadLetters => {
-                        inspector.letter_status(&group.config.group_name, &found)
-                    }
-                    Source::Results => inspector.result_status(&found),
-                    _ => inspector.queued_status(group, key.topic, &found)?,
-                }
-            }
-        };
-        // The tag of a result is the state.
-        let tag_name = if source == Source::Results { results::JOB_TAG } else { properties::TAGS };
-        let job = job.filter(|job| {
-            self.topic.is_none_or(|topic| topic == job.topic)
-                && self.conditions.matches_status(job, &payload, tag_name)
-        });
-        Ok(job.map(|mut job| {
-            job.keys.truncate(KEYS_MAX);
-            let status = JobStatus { checkpoint: None, result: None, ..job };
-            let mut record = JobRecord::tagged(status, peek_property(&payload, tag_name));
-            record.snoozed = inspector.is_snoozed(group.id, &record.status);
-            inspector.state.describe_wait(group.id, &mut record);
-            record
-        }))
-    }
-}
-
-fn position(location: &Location) -> u64 {
-    match location {
-        Location::Queued(_, entry) => entry.position,
-        Location::Parked(_, row) => row.position,
+        let Scan { inspector, group, .. } = self.scan;
+        let before = self.bytes;
+        let found = self.scan.read(self.topic, location, &mut self.bytes).await?;
+        self.bytes = self.bytes.max(before + READ_BYTES_MIN);
+        let Some((mut record, _)) = found else { return Ok(None) };
+        record.status.keys.truncate(KEYS_MAX);
+        record.snoozed = inspector.is_snoozed(group.id, &record.status);
+        inspector.state.describe_wait(group.id, &mut record);
+        Ok(Some(record))
     }
 }

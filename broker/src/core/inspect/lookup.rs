@@ -248,7 +248,7 @@ impl Inspector {
 }
 
 /// Returns the time at which a payload entered the log, which a delay does not change.
-pub(super) fn time_in_log(payload: &Bytes) -> i64 {
+pub(in crate::core) fn time_in_log(payload: &Bytes) -> i64 {
     let message = StoredMessage::decode(&mut payload.clone());
     message.map_or(0, |message| message.store_timestamp)
 }

@@ -10,14 +10,19 @@ pub(super) mod describe;
 pub(super) mod drain_report;
 mod find_id;
 mod history;
+mod job_ages;
+mod job_columns;
 mod job_counts;
 mod job_end;
 pub(super) mod job_filter;
 mod job_list;
 pub(super) mod job_names;
+mod job_scan;
 mod job_sources;
+mod job_states;
 pub(crate) mod job_status;
 mod job_statuses;
+mod job_tally;
 mod lease_page;
 pub(super) mod leases;
 pub(crate) mod lite;
@@ -50,6 +55,8 @@ pub struct Inspector {
     receive: Arc<Receiver>,
     job_names: JobNames,
     end_tallies: job_counts::EndTallies,
+    /// One count of selected jobs runs at a time, which bounds their memory.
+    tally_turn: tokio::sync::Mutex<()>,
 }
 
 impl Inspector {
@@ -60,6 +67,7 @@ impl Inspector {
             receive: Arc::clone(receive),
             job_names: JobNames::default(),
             end_tallies: job_counts::EndTallies::default(),
+            tally_turn: tokio::sync::Mutex::default(),
         }
     }
 }

@@ -46,6 +46,31 @@ impl Inspector {
         ages.max().unwrap_or(0)
     }
 
+    /// Returns the time since the oldest job that has not begun entered its queue, or 0.
+    pub(crate) fn oldest_waiting_ms(&self, group: &GroupInfo, topic: &str) -> u64 {
+        let Some(topic) = self.state.catalog.topic(topic) else { return 0 };
+        let of = self.state.find_group_topic(group.id, topic.id);
+        let ages = (0..queues(&topic)).filter_map(|queue| {
+            let key = QueueKey { topic: topic.id, queue };
+            let offset = match &of {
+                None => {
+                    let (min, end) = self.state.floor.bounds(key, &self.state.store);
+                    self.first_wanted(group.id, key, min..end)
+                }
+                Some(of) if of.lite.get().is_none() => {
+                    self.first_undelivered(of, &*of.open_ledger()?, key)
+                }
+                Some(of) if queue == LITE_QUEUE => {
+                    let _ledger = of.open_ledger()?;
+                    self.first_of_lite_topics(group, of)
+                }
+                Some(_) => None,
+            };
+            Some(self.age_ms(key, offset?))
+        });
+        ages.max().unwrap_or(0)
+    }
+
     /// Returns the age of the first message from `offset` on, or 0.
     pub(super) fn age_ms(&self, key: QueueKey, offset: u64) -> u64 {
         // An unreadable index fails the store, which is reported elsewhere.

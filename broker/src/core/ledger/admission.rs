@@ -40,6 +40,8 @@ pub struct Facts {
     pub spared: Option<std::sync::Arc<dyn SparedJobs>>,
     /// The retries that the receiving client, after its failures, leaves to others.
     pub left_retries: Option<LeftRetries>,
+    /// The names of the tenants that are held, by fairness key, if there are any.
+    pub held: Option<std::sync::Arc<BTreeMap<u64, String>>>,
 }
 
 /// The retries that a worker with a streak of failures does not get.
@@ -105,6 +107,7 @@ impl Default for Facts {
             may_dead_letter: true,
             spared: None,
             left_retries: None,
+            held: None,
         }
     }
 }
@@ -293,8 +296,17 @@ impl Allowance {
         self.usage.reached_key_limit(leases).map_or(Ok(()), |max| Err(Blocked::KeyLeases { max }))
     }
 
+    /// Applies the rule about a tenant that is held.
+    pub(super) fn permits_tenant(&self, key: u64) -> Result<(), Blocked> {
+        match self.facts.held.as_ref().and_then(|held| held.get(&key)) {
+            Some(tenant) => Err(Blocked::TenantHeld { tenant: tenant.clone() }),
+            None => Ok(()),
+        }
+    }
+
     /// Applies the other rules about a key, to which this attempt has made `granted` deliveries.
     pub(super) fn permits_key_delivery(&self, key: u64, granted: usize) -> Result<(), Blocked> {
+        self.permits_tenant(key)?;
         if self.usage.key(key).is_closed {
             Err(self.usage.limits.key.map_or(Blocked::KeyRate, |max| Blocked::KeyLeases { max }))
         } else if granted >= self.key_credit(key) as usize {
@@ -323,8 +335,13 @@ impl Allowance {
         self.usage.shortfall(self.messages)
     }
 
-    pub(super) fn limits_keys(&self) -> bool {
+    fn limits_keys(&self) -> bool {
         self.facts.limits.max_key_leases.is_some() || self.rates.is_some()
+    }
+
+    /// Returns whether its key can decide whether a message waits.
+    pub(super) fn tells_keys_apart(&self) -> bool {
+        self.limits_keys() || self.facts.held.is_some()
     }
 
     /// Leaves one delivery of a key to another topic.

@@ -11,7 +11,7 @@ use super::admission::{Allowance, Candidate, Load};
 use super::queue::Queue;
 use super::rates::per_second;
 use super::reader::MessageReader;
-use super::types::{HolderLoad, Lease};
+use super::types::{HolderLoad, LaneId, Lease, NO_GROUP};
 
 /// The unread messages of a topic that a survey reads to learn their keys, and their bytes.
 const SAMPLE_MESSAGES: usize = 1_024;
@@ -113,6 +113,10 @@ impl Survey<'_> {
         key: Option<KeyLeases>,
         count: u64,
     ) {
+        if let Some(Err(held)) = key.map(|key| self.allowance.permits_tenant(key.key)) {
+            let closed = self.allowance.facts.closed.clone();
+            return self.waiting.add(closed.unwrap_or(held.clone()).min(held), count);
+        }
         let key_leases = key.map(|key| self.leases_of(key));
         let credit = key.map_or(u64::MAX, |key| self.credit_of(key.key));
         let permits_after = |others: u64| {
@@ -159,7 +163,12 @@ impl Survey<'_> {
     /// Lanes are in the order of a hash, so the first are a fair sample of the others.
     pub(super) fn offer_lanes(&mut self, queue: &Queue, with_leases: impl Fn(u64) -> KeyLeases) {
         let mut others = queue.lanes.jobs();
-        let longest: BTreeSet<_> = queue.lanes.longest().take(LONG_LANES_MAX).collect();
+        let mut longest: BTreeSet<_> = queue.lanes.longest().take(LONG_LANES_MAX).collect();
+        // A held tenant is counted exactly, since it says nothing about any other.
+        for key in self.allowance.facts.held.iter().flat_map(|held| held.keys()) {
+            let id = LaneId { order_group: NO_GROUP, key: *key };
+            longest.extend(queue.lanes.get(id).map(|_| id));
+        }
         for id in &longest {
             let count = queue.lanes.jobs_in(*id).min(others);
             self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), count);

@@ -12,6 +12,7 @@ use super::Manager;
 use super::selection::{PAGE_MAX, count, queued_from};
 use crate::core::append::delay::deliver::readable;
 use crate::core::inspect::job_filter::Conditions;
+use crate::core::inspect::lookup::time_in_log;
 use crate::core::ledger::Ending;
 use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::group_topic::GroupTopic;
@@ -119,15 +120,16 @@ impl Manager {
                 missed.push(ParkedMessage::key(row.time_ms, row.position));
             } else if !self.state.is_cancelled_while_delayed(row, of.group)? {
                 let (name, key) = (&of.group_name, undue::key(row, of.group));
-                commits.push(self.settle.submit_with_cancelled(name, payload, row.position, key));
+                let commit = self.settle.submit_with_cancelled(name, payload, row.position, key);
+                commits.push((commit, payload));
                 self.state
                     .cancelled_delays
                     .add(Canceller { group: of.group, topic: row.queue.topic });
             }
         }
-        for commit in commits {
+        for (commit, payload) in commits {
             commit.done().await?;
-            of.stats.count(Ending::Cancelled, 1);
+            self.state.count_job_end(of, payload, Ending::Cancelled);
         }
         drop(claim);
         if !missed.is_empty() {
@@ -180,11 +182,22 @@ impl<'a> Walk<'a> {
     }
 
     /// Counts a message and returns it, if it is selected.
-    async fn select(&mut self, position: u64) -> Result<Option<Bytes>, BrokerError> {
+    async fn select(
+        &mut self,
+        position: u64,
+        state: JobState,
+    ) -> Result<Option<Bytes>, BrokerError> {
         if position >= self.cursor.log_end {
             return Ok(None);
         }
         let read = self.manager.read_selected(&self.conditions, position, &mut self.bytes).await?;
+        // A queued job has the time of its arrival, which the caller has checked.
+        let is_timely = |payload: &Bytes| {
+            state != JobState::Scheduled
+                || !self.conditions.has_times()
+                || self.conditions.matches_time(time_in_log(payload))
+        };
+        let read = read.filter(is_timely);
         Ok(read.inspect(|payload| count(&mut self.page, payload)))
     }
 
@@ -215,7 +228,7 @@ impl<'a> Walk<'a> {
             }
             if row.queue.topic == self.topic
                 && !state.is_cancelled_while_delayed(&row, self.group)?
-                && let Some(payload) = self.select(row.position).await?
+                && let Some(payload) = self.select(row.position, JobState::Scheduled).await?
             {
                 jobs.push((row, payload));
             }
@@ -248,8 +261,10 @@ impl<'a> Walk<'a> {
             }
             (self.cursor.queue, self.cursor.offset) = (job.0, job.1 + 1);
             let found = inspect.selected_state(&self.conditions, (self.group, self.topic), job)?;
-            if found.is_some() && self.select(position).await?.is_some() {
-                self.page.running += u64::from(found == Some(JobState::Running));
+            if let Some(state) = found
+                && self.select(position, state).await?.is_some()
+            {
+                self.page.running += u64::from(state == JobState::Running);
                 jobs.push(job);
             }
         }

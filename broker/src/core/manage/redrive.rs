@@ -26,6 +26,7 @@ use crate::core::ends::{Job, LetterTable};
 use crate::core::inspect::job_filter::Conditions;
 use crate::core::settle::origin;
 use crate::core::state::positions::Match;
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -55,7 +56,7 @@ struct WantedJobs<'a> {
     topic: &'a str,
     conditions: Conditions<'a>,
     /// All dead letters that can be among them, in order, if the index knows those.
-    named: Option<Vec<(Job, u64)>>,
+    named: Option<Vec<Job>>,
 }
 
 /// A dead letter that can be redriven.
@@ -119,13 +120,19 @@ impl Manager {
         let mut wanted = None;
         if let Some((topic, filter)) = &redrive.jobs {
             self.state.topic(topic)?;
-            let named = match self.state.catalog.topic(&dlq_topic(&redrive.group)) {
-                Some(dead) => self.inspect.locate_named(dead.id, &filter.selection).await?,
-                None => None,
-            };
-            let named = named.map(|named| queued_from(&named, redrive.from));
-            wanted =
-                Some(WantedJobs { topic, conditions: Conditions::new(filter, &group)?, named });
+            let conditions = Conditions::new(filter, &group)?;
+            let mut named = None;
+            if let Some(dead) = self.state.catalog.topic(&dlq_topic(&redrive.group)) {
+                if let Some(found) = self.inspect.locate_named(dead.id, &filter.selection).await? {
+                    let jobs = queued_from(&found, redrive.from);
+                    named = Some(jobs.into_iter().map(|(job, _)| job).collect());
+                } else if queues(&dead) == 1 {
+                    let key = QueueKey { topic: dead.id, queue: 0 };
+                    let found = self.inspect.locate_letters(key, &conditions)?;
+                    named = found.map(|all| all.into_iter().map(|offset| (0, offset)).collect());
+                }
+            }
+            wanted = Some(WantedJobs { topic, conditions, named });
         }
         let mut fetches = 0;
         loop {
@@ -189,13 +196,18 @@ impl Manager {
             .unwrap_or(0);
         for queue in redrive.from.0..queues {
             let key = QueueKey { topic: dead.id, queue };
-            let (min, end) = self.state.store.bounds(key);
+            let (mut min, mut end) = self.state.store.bounds(key);
+            if let Some(wanted) = wanted {
+                let period = wanted.conditions.offsets_in_time(&self.state, key)?;
+                min = min.max(period.start);
+                end = end.min(period.end);
+            }
             let mut at = if queue == redrive.from.0 { redrive.from.1.max(min) } else { min };
             while at < end {
                 let mut count = limits::REDRIVE_SCAN_MAX;
                 if let Some(named) = wanted.and_then(|it| it.named.as_ref()) {
-                    let next = named.iter().find(|(job, _)| job.0 == queue && job.1 >= at);
-                    let Some(&((_, offset), _)) = next else { break };
+                    let next = named.get(named.partition_point(|job| *job < (queue, at)));
+                    let Some(&(_, offset)) = next.filter(|job| job.0 == queue) else { break };
                     (at, count) = (offset, 1);
                 }
                 let entries = self.state.store.entries(key, at, count)?;
@@ -213,7 +225,9 @@ impl Manager {
                     answer.looked_at += 1;
                     let too_young =
                         redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if too_young || self.state.redrive_marks.has(key, entry.offset) {
+                    let is_timely =
+                        wanted.is_none_or(|jobs| jobs.conditions.matches_time(entry.store_time_ms));
+                    if too_young || !is_timely || self.state.redrive_marks.has(key, entry.offset) {
                         continue;
                     }
                     let payload = match self.state.store.read(entry.position) {

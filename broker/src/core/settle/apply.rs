@@ -295,6 +295,11 @@ impl Edit<'_> {
             group_topic.waiters.line.add_leases(lease.holder, -1);
             if let Some(ending) = ending {
                 group_topic.stats.count_attempt(ending, lease, now_ms);
+                if group_topic.stats.functions.is_some() {
+                    let job = (delivery.queue, delivery.offset);
+                    let run_ms = Some(now_ms - lease.pop_time_ms);
+                    settler.state.count_function_ending(group_topic, job, ending, run_ms);
+                }
                 if group_topic.health.has_streaks() && ending == Ending::Succeeded {
                     group_topic.health.record_success(lease.holder);
                 }
@@ -357,6 +362,11 @@ impl Edit<'_> {
         let observe = |Transition { lease, ending, may_free_slot }: &Transition| {
             if let Some(ending) = *ending {
                 self.group_topic.stats.count_release(ending, lease, now_ms);
+                if self.group_topic.stats.functions.is_some() {
+                    let job = (change.lease.queue, change.lease.offset);
+                    let run_ms = (ending == Ending::Failed).then(|| now_ms - lease.pop_time_ms);
+                    self.settler.state.count_function_ending(self.group_topic, job, ending, run_ms);
+                }
                 if matches!(change.event, LeaseEvent::Nack | LeaseEvent::Fail) {
                     self.group_topic.health.record_failure(now_ms, lease);
                 }

@@ -240,7 +240,8 @@ impl Settler {
         let mut pending = None;
         if let (Some(of), Some(key)) = (&of, letter.job) {
             let is_expired = cause.state() == JobState::Expired;
-            of.stats.count(if is_expired { Ending::Expired } else { Ending::Dead }, 1);
+            let ending = if is_expired { Ending::Expired } else { Ending::Dead };
+            state.count_job_end(of, &letter.payload, ending);
             let failure = Failure {
                 cause,
                 note: &mut note,
@@ -304,6 +305,7 @@ impl Settler {
         }
         let topic =
             writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.state.date(), batch)?;
+        self.state.index_ends(name, topic.id);
         info!(topic = name, "topic created for dead letters or results");
         Ok(topic.id)
     }

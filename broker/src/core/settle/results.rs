@@ -80,9 +80,11 @@ impl Settler {
             of.notes.configure(self.state.catalog.group(name).as_deref().unwrap_or(group));
         }
         if keeps_results(&group.config) {
-            self.state
-                .create_topic(topic_config(&results::topic(name), 1, BTreeMap::new()))
-                .await?;
+            let name = results::topic(name);
+            self.state.create_topic(topic_config(&name, 1, BTreeMap::new())).await?;
+            if let Some(topic) = self.state.catalog.topic(&name) {
+                self.state.index_ends(&name, topic.id);
+            }
         }
         Ok(())
     }

@@ -256,6 +256,7 @@ impl Edit<'_> {
         }
         of.notes.end_job(job, NewEnd::Cancel { now_ms }, &mut ends.rows);
         of.stats.count(Ending::Cancelled, 1);
+        settler.state.count_function_ending(of, job, Ending::Cancelled, None);
         if message.is_some() {
             let state = JobState::Cancelled;
             ends.results.push(JobResult {

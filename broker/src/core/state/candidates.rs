@@ -400,6 +400,7 @@ impl MessageReader for LogCandidates<'_> {
             && let Some(reader) = self.state.find_group_topic(group.id, self.topic)
         {
             reader.stats.count(Ending::TimedOut, 1);
+            self.state.count_function_ending(&reader, (queue, offset), Ending::TimedOut, None);
         }
         let at = (QueueKey { topic: self.topic, queue }, offset);
         self.state.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::group_settings::RETRY_JITTER;
+use waybill_protocol::internal::job_queue::is_queue_group;
 
 use super::health::WorkerHealth;
 use super::job_stats::JobStats;
@@ -82,7 +83,7 @@ impl GroupTopic {
             has_jitter: AtomicBool::new(has_jitter(group)),
             has_released: AtomicBool::new(slot.ledger.released_len() > 0),
             ledger: Mutex::new(slot),
-            stats: JobStats::default(),
+            stats: JobStats::new(is_queue_group(&group.config.attributes)),
             health: WorkerHealth::default(),
             waiters: Arc::default(),
             armed_ms: AtomicI64::new(i64::MAX),

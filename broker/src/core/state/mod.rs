@@ -12,7 +12,8 @@
 //! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `workers`, `drains`: consumers
 //! - `pools`, `exits`: the Deployments in which they run, and their containers that have failed
 //! - `health`, `backoff`: those that keep failing
-//! - `job_stats`: counters of outcomes and times
+//! - `job_stats`, `function_stats`, `function_table`, `counters`: outcomes and times
+//! - `job_index`: the index of jobs by tenant, function and cause
 //! - `notes`, `undue`, `journal`, `group_copies`: facts about single messages
 //! - `joins`: the jobs that wait for their children
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
@@ -22,6 +23,7 @@ pub(crate) mod attributes;
 mod backoff;
 pub(crate) mod candidates;
 pub mod catalog;
+pub(crate) mod counters;
 pub(crate) mod create;
 pub(crate) mod drains;
 mod exchanges;
@@ -30,12 +32,15 @@ pub(crate) mod expired;
 pub(crate) mod fairness;
 pub(crate) mod filter;
 pub(crate) mod floor;
+mod function_stats;
+pub(crate) mod function_table;
 pub(crate) mod group_copies;
 pub(crate) mod group_topic;
 mod health;
 pub(crate) mod holders;
 pub(crate) mod homes;
 mod implicit;
+mod job_index;
 pub(crate) mod job_message;
 pub(crate) mod job_stats;
 pub(crate) mod joins;
@@ -111,6 +116,7 @@ pub struct State {
     pub(crate) members: Mutex<MemberTable>,
     pub(super) holders: Holders,
     pub(super) journal: Journal,
+    function_budget: function_table::FunctionBudget,
     pub(super) notes: AllNotes,
     pub(super) cancelled_delays: undue::CancelledDelays,
     pub(super) joins: joins::Joins,
@@ -159,6 +165,7 @@ impl State {
         let store_host = RwLock::new(store_host(&config.load(), port));
         Ok(Self {
             journal: Journal::new(lease_clock.now()),
+            function_budget: function_table::FunctionBudget::default(),
             redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
             notes: AllNotes::default(),
             cancelled_delays: undue::CancelledDelays::default(),

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use waybill_protocol::group_settings;
+use waybill_protocol::internal::job_queue::{HELD_MAX, held_tenants};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig, parse_weight};
 use waybill_protocol::topic::{DEFAULT_PRIORITY, default_priority};
 
@@ -40,6 +41,13 @@ pub(in crate::core) fn group(config: &SubscriptionGroupConfig) -> Result<(), Bro
         .map_err(|error| BrokerError::InvalidParameter(error.to_string()))?;
     fairness(config)?;
     one_weight_each(config)?;
+    // Simultaneous holds at several brokers may pass the limit together.
+    within(
+        "the number of held tenants",
+        held_tenants(&config.attributes).count(),
+        0,
+        2 * HELD_MAX,
+    )?;
     let policy = &config.group_retry_policy;
     if let Some(list) = &policy.customized_retry_policy {
         within("customizedRetryPolicy.next length", list.next.len(), 1, DELAYS_MAX)?;
@@ -66,6 +74,9 @@ fn fairness(config: &SubscriptionGroupConfig) -> Result<(), BrokerError> {
     ]
     .into_iter();
     let problem = match dependants.find(|dependant| has(dependant)) {
+        _ if !has(key) && held_tenants(&config.attributes).next().is_some() => {
+            format!("no tenant can be held without {key}; release the tenants first")
+        }
         _ if has(key) && config.consume_message_orderly => format!(
             "{key} is set in an ordered group, whose message groups take turns already; remove it"
         ),

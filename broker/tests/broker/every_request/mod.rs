@@ -295,6 +295,20 @@ async fn row(code: i32) -> bool {
             let answer = body(&rig.ok(ask.with_body(query.to_string())).await);
             assert_eq!(answer.pointer(field), Some(&expected));
         }
+        own::SEARCH_JOBS | own::CHANGE_FOUND_JOBS | own::TALLY_JOBS | own::FUNCTION_STATS => {
+            let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t"), ("action", "cancel")]);
+            let filter = json!({"state": "running", "since_ms": 1});
+            let (query, field, expected) = match code {
+                own::SEARCH_JOBS => {
+                    (json!({"filter": filter, "max": 1}), "/jobs/0/job/state", json!("running"))
+                }
+                own::CHANGE_FOUND_JOBS => (filter, "/running", json!(3)),
+                own::TALLY_JOBS => (json!({"filter": filter}), "/counts/running", json!(3)),
+                _ => (json!({}), "/functions", json!([])),
+            };
+            let answer = body(&rig.ok(ask.with_body(query.to_string())).await);
+            assert_eq!(answer.pointer(field), Some(&expected));
+        }
         own::CANCEL_JOBS | own::RETRY_JOBS => {
             let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t")]).with_body("{}");
             assert_eq!(body(&rig.ok(ask).await)["jobs"] == 0, code == own::RETRY_JOBS);

@@ -1,9 +1,12 @@
 //! Expiry, unique keys, a job's own settings, long waits, and the cancellation or retry of selected jobs.
 
 mod expiry;
+mod functions;
+mod holds;
 mod job_queue;
 mod long_waits;
 mod own_settings;
+mod searches;
 mod selections;
 mod unique;
 

@@ -205,6 +205,55 @@ groups:
           summary: Most attempts of group {{ $labels.consumer_group }} fail
           description: Its jobs are retried, and become dead letters after their last attempt.
           runbook_url: docs/alerts.md#waybilljobsfail
+      - alert: WaybillFunctionFails
+        # The second term is for functions that run seldom. The last leaves a queue in which
+        # everything fails to WaybillJobsFail.
+        expr: |-
+          (
+            sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[15m])) >= 3
+            > 3 * sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome="succeeded"}[15m]))
+            or sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[6h])) >= 3
+            and sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[1h])) > 0
+            unless sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome="succeeded"}[6h])) > 0
+          )
+          and on (namespace, consumer_group)
+          sum by (namespace, consumer_group) (increase(waybill_function_outcomes_total{outcome="succeeded"}[6h])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Most attempts of the function {{ $labels.function }} in {{ $labels.consumer_group }} fail
+          description: Its jobs are retried, and fail for good after their last attempt.
+          runbook_url: docs/alerts.md#waybillfunctionfails
+      - alert: WaybillWorkerStuck
+        # Jobs may take hours, so no fixed time can tell. The first term compares with the longest
+        # run of the same function. The second is for a queue that has not got as far as one run.
+        expr: |-
+          max by (namespace, consumer_group, function) (waybill_function_silence_seconds) > 300
+          > 5 * histogram_quantile(1, sum by (namespace, consumer_group, function, le) (waybill_function_run_seconds_bucket))
+          and sum by (namespace, consumer_group, function) (waybill_function_run_seconds_count) >= 10
+          or max by (namespace, consumer_group, function) (waybill_function_silence_seconds) > 600
+          and on (namespace, consumer_group) (
+            sum by (namespace, consumer_group) (delta(rocketmq_consumer_lag_messages[10m]))
+            >= 10 * sum by (namespace, consumer_group) (rocketmq_consumer_inflight_messages)
+            unless sum by (namespace, consumer_group) (increase(waybill_function_run_seconds_count[1h])) > 0
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A worker of {{ $labels.consumer_group }} seems stuck in the function {{ $labels.function }}
+          description: An attempt has neither ended nor reported progress for {{ $value | humanizeDuration }}.
+          runbook_url: docs/alerts.md#waybillworkerstuck
+      - alert: WaybillJobsLate
+        expr: |-
+          max by (namespace, topic, consumer_group) (
+            waybill_job_oldest_waiting_seconds > waybill_job_late_after_seconds
+          )
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Jobs of {{ $labels.consumer_group }} wait longer than the queue allows
+          description: The oldest has waited for {{ $value | humanizeDuration }}.
+          runbook_url: docs/alerts.md#waybilljobslate
       - alert: WaybillWorkersDie
         # It must outlast the range, so the loss of one worker or node does not fire it.
         expr: |-

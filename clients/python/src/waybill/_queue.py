@@ -90,6 +90,7 @@ class Queue:
         job_timeout: The longest attempt; by default three hours.
         stall_timeout: The longest time without progress or a checkpoint.
         expire_after: No attempt begins this long after a job is due.
+        late_after: A job that waits longer raises an alert, and still runs.
         keep_failed: The time for which a failed job can be redriven; by default 30 days.
         keep_results: The time for which a result stays at least, however short space is.
         concurrency_limit: The most running jobs, over all workers.
@@ -114,6 +115,7 @@ class Queue:
         job_timeout: Duration | None = None,
         stall_timeout: Duration | None = None,
         expire_after: Duration | None = None,
+        late_after: Duration | None = None,
         keep_failed: Duration | None = None,
         keep_results: Duration | None = None,
         concurrency_limit: int | None = None,
@@ -132,6 +134,7 @@ class Queue:
             job_timeout=job_timeout,
             stall_timeout=stall_timeout,
             expire_after=expire_after,
+            late_after=late_after,
             keep_failed=keep_failed,
             keep_results=keep_results,
             concurrency_limit=concurrency_limit,

@@ -16,6 +16,7 @@ class QueueSettings(TypedDict, total=False):
     job_timeout: Duration | None
     stall_timeout: Duration | None
     expire_after: Duration | None
+    late_after: Duration | None
     keep_failed: Duration | None
     keep_results: Duration | None
     concurrency_limit: int | None
@@ -34,6 +35,7 @@ FIELD_NAMES = {
     "job_timeout": "jobTimeoutMs",
     "stall_timeout": "stallTimeoutMs",
     "expire_after": "expireAfterMs",
+    "late_after": "lateAfterMs",
     "keep_failed": "keepFailedMs",
     "keep_results": "keepResultsMs",
     "concurrency_limit": "concurrencyLimit",

@@ -199,7 +199,7 @@ impl Jobs<'_> {
 }
 
 /// Rounds of requests to all brokers. A broker that has failed is not asked again.
-struct Survey<'a> {
+pub(super) struct Survey<'a> {
     brokers: &'a dyn Brokers,
     open: Vec<String>,
     has_result: bool,
@@ -210,12 +210,15 @@ struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    fn new(brokers: &'a dyn Brokers) -> Self {
+    pub(super) fn new(brokers: &'a dyn Brokers) -> Self {
         let (open, unavailable) = (brokers.names(), Vec::new());
         Self { brokers, open, has_result: false, unavailable, rejection: None, absence: None }
     }
 
-    async fn ask<T>(&mut self, request: impl Fn(&str) -> Request<T>) -> Vec<(String, T)> {
+    pub(super) async fn ask<T>(
+        &mut self,
+        request: impl Fn(&str) -> Request<T>,
+    ) -> Vec<(String, T)> {
         const ABSENT: [i32; 2] =
             [response::TOPIC_NOT_EXIST, response::SUBSCRIPTION_GROUP_NOT_EXIST];
         let (brokers, mut calls) = (self.brokers, Vec::new());
@@ -259,7 +262,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the brokers that have failed, unless all have.
-    fn finish(self) -> Result<Vec<Unavailable>, JobsError> {
+    pub(super) fn finish(self) -> Result<Vec<Unavailable>, JobsError> {
         let failures = Vec::from_iter(self.unavailable.iter().map(Unavailable::to_string));
         match self.rejection.or(self.absence.filter(|_| failures.is_empty())) {
             _ if self.has_result => Ok(self.unavailable),
@@ -321,6 +324,50 @@ mod tests {
         let jobs = Jobs { brokers: &HalfUpgraded, group: "q", topic: "q" };
         let counted = jobs.counts().now_or_never().expect("no wait").expect("counts");
         assert_eq!(counted.unavailable, [Unavailable::too_old("old".to_owned())]);
+    }
+
+    /// Knows only the requests of the last release, and would ignore newer conditions in them.
+    struct Released;
+
+    impl Brokers for Released {
+        fn names(&self) -> Vec<String> {
+            vec!["old".to_owned()]
+        }
+
+        fn call<'a>(
+            &'a self,
+            _name: &'a str,
+            request: Command,
+        ) -> BoxFuture<'a, Result<Command, String>> {
+            use waybill_protocol::remoting::codes::own;
+            let known = [own::BROWSE_JOBS, own::CHANGE_JOBS, own::CANCEL_JOBS, own::RETRY_JOBS];
+            let code = if known.contains(&request.code) {
+                response::SUCCESS
+            } else {
+                response::REQUEST_CODE_NOT_SUPPORTED
+            };
+            Box::pin(async move { Ok(Command::response(code, "").with_body("{}")) })
+        }
+    }
+
+    #[test]
+    fn an_older_broker_gets_no_condition_that_it_would_ignore() {
+        let jobs = Jobs { brokers: &Released, group: "q", topic: "q" };
+        let plain = JobFilter::default;
+        for (filter, is_known) in [
+            (plain(), true),
+            (JobFilter { cause: Some("down".to_owned()), ..plain() }, false),
+            (JobFilter { since_ms: Some(1), ..plain() }, false),
+            (JobFilter { until_ms: Some(1), ..plain() }, false),
+        ] {
+            for action in [JobAction::Cancel, JobAction::Retry, JobAction::Run, JobAction::Redrive]
+            {
+                let changed = jobs.change(action, &filter, None).now_or_never().expect("no wait");
+                assert_eq!(changed.is_ok(), is_known, "{action:?} {filter:?}");
+            }
+            let listed = jobs.list(&filter, 1, None).now_or_never().expect("no wait");
+            assert_eq!(listed.is_ok(), is_known, "{filter:?}");
+        }
     }
 
     /// The source moves its only job just after the target's first answer.

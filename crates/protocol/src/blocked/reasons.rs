@@ -45,6 +45,12 @@ super::row::reasons! {
         remedy: "Resume it with `waybill group resume GROUP`.",
         needs_worker: false,
     }
+    TenantHeld { tenant: String } => {
+        label: "tenant_held",
+        sentence: "the tenant is held ({tenant})",
+        remedy: "Release it with `waybill queue resume GROUP --tenant TENANT`.",
+        needs_worker: false,
+    }
     NotReadable => {
         label: "not_readable",
         sentence: "the topic or its broker may not be read",

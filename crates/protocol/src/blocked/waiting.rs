@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::reasons::Blocked;
 
+/// Follows the name of a held tenant in a reason that stands for several.
+const AND_OTHERS: &str = " and others";
+
 /// The jobs that wait for one reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonCount {
@@ -35,7 +38,14 @@ impl Waiting {
         let same = self.reasons.iter_mut().find(|known| known.reason.label() == reason.label());
         if let Some(known) = same {
             known.count = known.count.saturating_add(count);
-            if reason < known.reason {
+            if let (Blocked::TenantHeld { tenant }, Blocked::TenantHeld { tenant: other }) =
+                (&mut known.reason, &reason)
+            {
+                if tenant != other {
+                    let first = tenant.as_str().min(other).trim_end_matches(AND_OTHERS);
+                    *tenant = [first, AND_OTHERS].concat();
+                }
+            } else if reason < known.reason {
                 known.reason = reason;
             }
         } else {

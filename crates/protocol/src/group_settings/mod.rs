@@ -160,6 +160,16 @@ settings! {
         absent: Absent::Means("dead-letter, if a time of expiry is set"),
     }
 
+    /// Wait in the queue after which a job counts as late, which raises an alert; it still runs
+    LATE_AFTER {
+        key: "waybill.late.after",
+        option: "late-after",
+        field: "lateAfterMs",
+        label: "jobs are late after",
+        kind: Kind::Millis(1_000, 31_536_000_000),
+        absent: Absent::Means("no limit"),
+    }
+
     /// Topics whose messages count as the group's lag even before it has read them
     TOPICS {
         key: "waybill.topics",
@@ -355,6 +365,7 @@ pub fn check(attributes: &Attributes) -> Result<(), OverrideError> {
     attributes.iter().try_for_each(|(key, value)| match find(key).or_else(|| bound(key)) {
         Some(setting) => setting.check(value),
         None if key == job_queue::MARK && value == "true" => Ok(()),
+        None if job_queue::is_hold(key, value) => Ok(()),
         None if key.starts_with(PREFIX) => Err(OverrideError::Unknown(key.clone())),
         None => Ok(()),
     })

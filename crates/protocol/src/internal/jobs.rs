@@ -43,6 +43,28 @@ pub struct JobFilter {
     /// The encoded permissions of a user from whom the conditions must hide parts of results.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reader: Option<String>,
+    /// The cause of its failure, as a count by cause names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The start of a range of time, in Unix milliseconds.
+    ///
+    /// The time of a job is its end, or else its arrival in the queue. A scheduled job has not
+    /// arrived yet, and has the time of its send.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<i64>,
+    /// The end of that range, which is not part of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<i64>,
+}
+
+impl JobFilter {
+    /// Returns whether it has a condition that older brokers would ignore.
+    ///
+    /// It then travels in SEARCH_JOBS or CHANGE_FOUND_JOBS, which those brokers reject.
+    #[must_use]
+    pub fn has_newer_conditions(&self) -> bool {
+        self.cause.is_some() || self.since_ms.is_some() || self.until_ms.is_some()
+    }
 }
 
 /// A change to selected jobs.
@@ -144,6 +166,20 @@ impl JobCounts {
         self.field(state).map_or(0, |count| *count)
     }
 
+    /// Returns the number of jobs in all states.
+    #[must_use]
+    pub fn total(self) -> u64 {
+        JobState::ALL.into_iter().map(|state| self.of(state)).fold(0, u64::saturating_add)
+    }
+
+    /// Counts one more job.
+    #[inline]
+    pub fn add_one(&mut self, state: JobState) {
+        if let Some(count) = self.field(state) {
+            *count = count.saturating_add(1);
+        }
+    }
+
     /// Adds the counts of another broker or topic.
     pub fn add(&mut self, other: &Self) {
         for state in JobState::ALL {
@@ -153,6 +189,7 @@ impl JobCounts {
         }
     }
 
+    #[inline]
     fn field(&mut self, state: JobState) -> Option<&mut u64> {
         Some(match state {
             JobState::Scheduled => &mut self.scheduled,

@@ -2,6 +2,8 @@
 
 pub mod consistent_hash;
 pub mod exits;
+pub mod facets;
+pub mod function_stats;
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;
@@ -15,6 +17,7 @@ pub mod repeats;
 pub mod schedules;
 pub mod sessions;
 pub mod shell;
+pub mod tallies;
 pub mod transient;
 pub mod turns;
 pub mod unfinished;

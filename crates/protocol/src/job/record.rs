@@ -66,6 +66,9 @@ pub struct JobRecord {
     /// The tag of its message. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
+    /// In a list: the value of its group's fairness key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// [`SKIPPED`] or [`UNKNOWN`], for an end of which nothing is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

@@ -240,6 +240,14 @@ requests! {
     /// Changes one page of jobs. Header: consumerGroup, topic, action. Bodies: `JobFilter`,
     /// `ChangedJobs`. `run` also needs PUB, and `redrive` SUB on the dead-letter topic.
     CHANGE_JOBS = 200982:             Consume,      Never,       Put,     [];
+    /// BROWSE_JOBS for a list by cause or time, which an older broker would ignore there.
+    SEARCH_JOBS = 201120:             Consume,      Never,       Read,    [];
+    /// CHANGE_JOBS for such a selection.
+    CHANGE_FOUND_JOBS = 201121:       Consume,      Never,       Put,     [];
+    /// Counts selected jobs. Header: consumerGroup, topic. Bodies: `TallyQuery`, `Tally`.
+    TALLY_JOBS = 201122:              Consume,      Never,       Read,    [];
+    /// Returns `QueueFunctions`. Header: consumerGroup, topic.
+    FUNCTION_STATS = 201123:          Consume,      Never,       Read,    [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
     // Go's client reads any error as an empty list, and gives up its queues.

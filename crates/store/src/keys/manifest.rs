@@ -1,6 +1,7 @@
 //! What a checkpoint stores about the index by key, besides the runs.
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::facets;
 
 use super::gaps::Gaps;
 use super::run::RunInfo;
@@ -25,6 +26,23 @@ pub(crate) struct Property {
     pub(super) name: String,
     pub(crate) scope: u32,
     pub(crate) gaps: Gaps,
+    /// Whether its values are computed, and not read from a property of that name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_computed: bool,
+}
+
+impl Property {
+    pub(super) fn new(name: &str, scope: u32, gaps: Gaps) -> Self {
+        Self { name: name.to_owned(), scope, gaps, is_computed: name == facets::CAUSE }
+    }
+
+    /// Returns whether its postings are right.
+    ///
+    /// After a downgrade, an older version indexes every cause as an absent property. Its
+    /// checkpoints then lack the mark, which it does not know.
+    pub(super) fn is_sound(&self) -> bool {
+        self.is_computed == (self.name == facets::CAUSE)
+    }
 }
 
 /// A keyspace of parked messages, and the key of the first row there that is not indexed.

@@ -3,6 +3,7 @@
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
+use waybill_protocol::internal::facets;
 use waybill_protocol::message::{peek_properties, properties};
 
 /// Message id → position. Ids are looked up without a topic.
@@ -70,7 +71,7 @@ pub(crate) fn properties_of(payload: &[u8]) -> &str {
 
 /// Returns the posting of a message for one property of its queue.
 pub(crate) fn of_property(scope: u32, property: &str, raw: &str, offset: u64) -> Posting {
-    let KeyHash(key) = KeyHash::of(properties::get(raw, property).unwrap_or_default());
+    let KeyHash(key) = KeyHash::of(&facets::value(raw, property));
     Posting { scope, key, value: offset }
 }
 

@@ -51,7 +51,7 @@ impl KeyTable {
     /// Restores the index as a checkpoint wrote it.
     pub(super) fn restore(manifest: Manifest, runs: Vec<Arc<Run>>) -> Self {
         let queue = |(topic, queue)| QueueKey { topic, queue };
-        let table = Self {
+        let mut table = Self {
             runs,
             run_ids: manifest.run_ids,
             property_scopes: manifest.property_scopes,
@@ -60,6 +60,7 @@ impl KeyTable {
             parked_backlog: manifest.parked_backlog,
             ..Self::default()
         };
+        table.properties.values_mut().for_each(|properties| properties.retain(Property::is_sound));
         table.limit_filters();
         table.deduplication.thaw(&table.runs);
         table
@@ -139,7 +140,7 @@ impl KeyTable {
         }
         let scope = FIRST_PROPERTY + self.property_scopes;
         self.property_scopes = (self.property_scopes + 1) % (u32::MAX - FIRST_PROPERTY);
-        properties.push(Property { name: name.to_owned(), scope, gaps: Gaps::of(stored) });
+        properties.push(Property::new(name, scope, Gaps::of(stored)));
     }
 
     pub(crate) fn remove_property(&mut self, topic: u32, name: &str) {

@@ -184,3 +184,20 @@ fn hashes_never_change() {
     assert_eq!(KeyHash::of(""), KeyHash(0xd1fb_a762_150c_532c));
     assert_eq!(posting::id_hash(""), 0xd1fb_a762_150c);
 }
+
+#[test]
+fn causes_are_indexed_anew_after_a_version_that_cannot_compute_them() {
+    let queue = crate::rows::QueueKey { topic: 1, queue: 0 };
+    let cause = waybill_protocol::internal::facets::CAUSE;
+    let mut table = KeyTable::default();
+    table.add_property(queue, "tenant", 0..0);
+    table.add_property(queue, cause, 0..0);
+    let own = serde_json::to_string(&table.freeze(0..1, &Queues::default()).manifest).unwrap();
+    // Version 0.4.0 writes back only the fields that it knows.
+    let older = own.replace(r#","is_computed":true"#, "");
+    for (manifest, has_causes) in [(own, true), (older, false)] {
+        let table = KeyTable::restore(serde_json::from_str(&manifest).unwrap(), Vec::new());
+        assert!(table.property(queue, "tenant").is_some());
+        assert_eq!(table.property(queue, cause).is_some(), has_causes);
+    }
+}

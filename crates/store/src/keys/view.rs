@@ -150,6 +150,22 @@ impl View {
         Ok(values)
     }
 
+    /// Passes on key and value of each posting. Nothing is merged, so some may come twice.
+    pub(crate) fn visit(&self, mut visit: impl FnMut(KeyHash, u64)) -> Result<(), IndexError> {
+        for posting in &self.recent {
+            visit(KeyHash(posting.key), posting.value);
+        }
+        for run in &self.runs {
+            for posting in run.range(self.selection.range()) {
+                let posting = posting?;
+                if self.selection.has(&posting) {
+                    visit(KeyHash(posting.key), posting.value);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the keys in order, with their values counted.
     pub(crate) fn counts(&self) -> Result<Vec<KeyCount>, IndexError> {
         let (Amount::Lowest(max) | Amount::Highest(max) | Amount::Keys(max)) = self.amount;

@@ -63,7 +63,7 @@ async fn the_resource_and_the_command_make_the_same_queue() {
         "stallTimeout": "90s", "expireAfter": "1m500ms", "keepFailed": "1h", "concurrencyLimit": 7,
         "rateLimit": "30/m", "tenantConcurrencyLimit": 2, "tenantRateLimit": 3,
         "maxUnfinished": 100, "maxUnfinishedBytes": "1Mi", "retryJitterPercent": 30,
-        "keepResults": "2h",
+        "keepResults": "2h", "lateAfter": "5m",
     });
     let all_in_ms = json!({
         "retries": 5000, "retryDelayMs": 1500, "maxRetryDelayMs": 172_800_000,
@@ -71,7 +71,7 @@ async fn the_resource_and_the_command_make_the_same_queue() {
         "keepFailedMs": 3_600_000, "concurrencyLimit": 7, "rateLimit": "30/m",
         "tenantConcurrencyLimit": 2, "tenantRateLimit": "3/s",
         "maxUnfinished": 100, "maxUnfinishedBytes": 1_048_576, "retryJitterPercent": 30,
-        "keepResultsMs": 7_200_000,
+        "keepResultsMs": 7_200_000, "lateAfterMs": 300_000,
     });
     let (broker, model) = (TestBroker::start().await, TestBroker::start().await);
     for (name, mut spec, settings) in [

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use waybill_admin::jobs::Unavailable;
-use waybill_protocol::internal::jobs;
+use waybill_protocol::internal::{jobs, tallies};
 
 use super::Job;
 
@@ -57,12 +57,28 @@ pub struct JobList {
 pub struct CountsAnswer {
     /// The counts.
     pub counts: JobCounts,
+    /// With `by`: the largest groups, in descending order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<Vec<JobGroup>>,
+    /// True if smaller groups were left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_groups: Option<bool>,
     /// True if a broker has estimated a count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub approximate: Option<bool>,
     /// The brokers whose part is missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<Vec<UnavailableBroker>>,
+}
+
+/// The jobs with one function, tenant or cause of failure.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct JobGroup {
+    /// The function, tenant or cause. It is empty for jobs without a function or a tenant.
+    pub name: String,
+    /// The counts.
+    pub counts: JobCounts,
 }
 
 /// The number of jobs in each state.
@@ -114,6 +130,17 @@ pub struct JobChange {
     /// A part of the last error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The cause of the failure, exactly as counts by cause name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The earliest time in Unix milliseconds: of a job's end, or else of its arrival.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub since: Option<u64>,
+    /// The first such time that is too late.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub until: Option<u64>,
     /// The state, as in a status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
@@ -175,6 +202,12 @@ pub struct UnavailableBroker {
 impl From<Unavailable> for UnavailableBroker {
     fn from(Unavailable { broker, message }: Unavailable) -> Self {
         Self { broker, message }
+    }
+}
+
+impl From<tallies::JobGroup> for JobGroup {
+    fn from(tallies::JobGroup { name, counts }: tallies::JobGroup) -> Self {
+        Self { name, counts: counts.into() }
     }
 }
 

@@ -35,6 +35,9 @@ pub struct Job {
     /// The tag. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
+    /// In a list: the tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// The keys.
     pub keys: Vec<String>,
     /// The attempts so far, including a running one.

@@ -20,8 +20,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::job_sets::{
-    ChangeAnswer, CountsAnswer, JobChange, JobCounts, JobIds, JobList, JobStatuses, Refusal,
-    UnavailableBroker,
+    ChangeAnswer, CountsAnswer, JobChange, JobCounts, JobGroup, JobIds, JobList, JobStatuses,
+    Refusal, UnavailableBroker,
 };
 pub use self::jobs::{Attempt, Job, JobMessage, Recall, RecallAnswer};
 pub use self::joins::{AwaitedJoin, Join, JoinAnswer, JoinState, Until};

@@ -1,10 +1,12 @@
 //! `waybill job list`: the counts by state, or the jobs in one state.
 
-use clap::builder::NonEmptyStringValueParser;
+use clap::ArgGroup;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use serde_json::json;
-use waybill_admin::jobs::{Counted, Jobs, JobsError, Unavailable};
+use waybill_admin::jobs::{Counted, Jobs, JobsError, Tallied, Unavailable};
 use waybill_protocol::internal::jobs::JobFilter;
+use waybill_protocol::internal::tallies::{Grouping, JobGroup};
 use waybill_protocol::job::{JobRecord, JobState, JobStatus};
 use waybill_protocol::remoting::JobSelection;
 
@@ -20,6 +22,7 @@ const ERROR_COLUMNS: usize = 100;
 const NAME_COLUMNS: usize = 40;
 
 #[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("rows").args(["state", "by"]).multiple(true))]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     address: Address,
@@ -33,22 +36,34 @@ pub(crate) struct ListArgs {
     #[arg(long, value_parser = state_parser())]
     state: Option<JobState>,
     /// Only the jobs with this key
-    #[arg(long, requires = "state", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
     /// Only the jobs with this tag (a function's name), or with one of several: 'a || b'
-    #[arg(long, alias = "tags", requires = "state")]
+    #[arg(long, alias = "tags", visible_alias = "function")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     tag: Option<String>,
     /// Only the jobs of this tenant (a value of the group's fairness key)
-    #[arg(long, requires = "state", value_name = "VALUE")]
+    #[arg(long, value_name = "VALUE")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
     /// Only the jobs whose last error contains this text
-    #[arg(long, requires = "state", value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
-    /// List at most this many jobs
-    #[arg(long, requires = "state", value_name = "N", default_value_t = 50)]
+    /// Only the jobs that have failed for this cause, as `job list --by cause` names it
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    cause: Option<String>,
+    /// Only the jobs that have ended, or else arrived, at or after this time: 2h, or a date
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    since: Option<i64>,
+    /// Only the jobs that have ended, or else arrived, before this time
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    until: Option<i64>,
+    /// Count the jobs of each function, tenant or cause of failure, instead of listing them
+    #[arg(long, value_name = "FACT", value_parser = grouping_parser(), conflicts_with = "cursor")]
+    by: Option<Grouping>,
+    /// List at most this many jobs, or groups of jobs
+    #[arg(long, requires = "rows", value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     max: u32,
     /// Continue an earlier list, from the cursor that it printed
@@ -67,7 +82,12 @@ impl ListArgs {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
         let cluster = Cluster::new(&self.address);
         let jobs = Jobs { brokers: &cluster, group: &self.group, topic: &self.topic };
-        let unavailable = if let Some(state) = self.state {
+        let unavailable = if let Some(by) = self.by {
+            let tallied = jobs.tally(&self.filter(), self.by, self.max as usize).await;
+            let tallied = tallied.map_err(|error| cluster.failure(error))?;
+            print_groups(by, &tallied, format)?;
+            tallied.counted.unavailable
+        } else if let Some(state) = self.state {
             let page = self.page(jobs).await.map_err(|error| cluster.failure(error))?;
             output::print(format, &page, |page| table(state, page))?;
             if let Some(next) = &page.next {
@@ -75,7 +95,8 @@ impl ListArgs {
             }
             page.unavailable
         } else {
-            let counted = jobs.counts().await.map_err(|error| cluster.failure(error))?;
+            let tallied = jobs.tally(&self.filter(), None, 0).await;
+            let counted = tallied.map_err(|error| cluster.failure(error))?.counted;
             print_counts(&counted, format)?;
             counted.unavailable
         };
@@ -87,13 +108,27 @@ impl ListArgs {
             .hint("the same command when all brokers answer"))
     }
 
+    fn filter(&self) -> JobFilter {
+        let selection = JobSelection {
+            key: self.key.clone(),
+            tenant: self.tenant.clone(),
+            tags: self.tag.clone(),
+            ..JobSelection::default()
+        };
+        JobFilter {
+            selection,
+            state: self.state,
+            error: self.error.clone(),
+            cause: self.cause.clone(),
+            since_ms: self.since,
+            until_ms: self.until,
+            reader: None,
+        }
+    }
+
     /// Searches until it has `--max` jobs, or there are no more.
     async fn page(&self, jobs: Jobs<'_>) -> Result<Page, JobsError> {
-        let (key, tenant) = (self.key.clone(), self.tenant.clone());
-        let selection =
-            JobSelection { key, tenant, tags: self.tag.clone(), ..JobSelection::default() };
-        let filter =
-            JobFilter { selection, state: self.state, error: self.error.clone(), reader: None };
+        let filter = self.filter();
         let mut page =
             Page { jobs: Vec::new(), next: self.cursor.clone(), unavailable: Vec::new() };
         loop {
@@ -108,6 +143,35 @@ impl ListArgs {
             }
         }
     }
+}
+
+fn grouping_parser() -> impl TypedValueParser<Value = Grouping> {
+    PossibleValuesParser::new(Grouping::ALL.map(Grouping::word))
+        .try_map(|word| Grouping::of_word(&word).ok_or("unknown"))
+}
+
+fn print_groups(by: Grouping, tallied: &Tallied, format: Format) -> Result<(), Failure> {
+    let Counted { counts, approximate, unavailable } = &tallied.counted;
+    let printed = json!({
+        "counts": counts, "groups": tallied.groups, "moreGroups": tallied.has_more_groups,
+        "approximate": approximate, "unavailable": unavailable,
+    });
+    let rows = tallied.groups.iter().map(|JobGroup { name, counts }| {
+        let present = states().filter(|state| counts.of(*state) > 0);
+        let parts = present.map(|state| format!("{} {}", counts.of(state), state.word()));
+        let name = if name.is_empty() { "(none)" } else { name };
+        [counts.total().to_string(), Vec::from_iter(parts).join(", "), name.to_owned()]
+    });
+    output::print(format, &printed, |_json| {
+        let mut text = output::table(["JOBS", "STATES", &by.word().to_uppercase()], rows);
+        if tallied.has_more_groups {
+            text += "smaller groups are left out; for more, raise --max\n";
+        }
+        if *approximate {
+            text += "some jobs were not counted; narrow the selection with --since\n";
+        }
+        text
+    })
 }
 
 fn print_counts(counted: &Counted, format: Format) -> Result<(), Failure> {
@@ -128,7 +192,7 @@ fn table(state: JobState, page: &Page) -> String {
         JobState::Running => ("STARTED", |job| job.started_at),
         _ => ("ENDED", |job| job.ended_at),
     };
-    let rows = page.jobs.iter().map(|JobRecord { status: job, tag, .. }| {
+    let rows = page.jobs.iter().map(|JobRecord { status: job, tag, tenant, .. }| {
         let progress = job.progress.as_ref().map(progress_text);
         let other = match state {
             JobState::Waiting => job.reason.as_ref().map(ToString::to_string),
@@ -145,7 +209,10 @@ fn table(state: JobState, page: &Page) -> String {
             job.attempts.to_string(),
             time(job).map(timestamp::text).unwrap_or_default(),
             Vec::from_iter(progress.into_iter().chain(other)).join(", "),
+            terminal::cut(tenant.as_deref().unwrap_or_default(), NAME_COLUMNS),
         ]
     });
-    output::table(["ID", "TAG", "KEYS", "ATTEMPTS", heading, "DETAILS"], rows)
+    // It comes last, so that the other columns are where scripts expect them.
+    let tenants = if page.jobs.iter().any(|job| job.tenant.is_some()) { "TENANT" } else { "" };
+    output::table(["ID", "TAG", "KEYS", "ATTEMPTS", heading, "DETAILS", tenants], rows)
 }

@@ -13,6 +13,7 @@ use crate::broker::Broker;
 use crate::commands::job::state_parser;
 use crate::failure::Failure;
 use crate::output::{self, Format, quote};
+use crate::timestamp;
 
 #[derive(Debug, clap::Args)]
 #[group(requires = "topic", conflicts_with_all = ["all", "max"])]
@@ -21,7 +22,8 @@ pub(super) struct Conditions {
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
     /// Only the jobs with this tag (a function's name), or with one of several: 'a || b'
-    #[arg(long, alias = "tags", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, alias = "tags", visible_alias = "function")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     tag: Option<String>,
     /// Only the jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
@@ -29,6 +31,15 @@ pub(super) struct Conditions {
     /// Only the jobs whose last error contains this text
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
+    /// Only the jobs that have failed for this cause, as `job list --by cause` names it
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    cause: Option<String>,
+    /// Only the jobs that have ended, or else arrived, at or after this time: 2h, or a date
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    since: Option<i64>,
+    /// Only the jobs that have ended, or else arrived, before this time
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    until: Option<i64>,
     /// Only the failed jobs, or only the expired ones
     #[arg(long, value_parser = state_parser(), hide_possible_values = true)]
     state: Option<JobState>,
@@ -81,7 +92,7 @@ fn text(args: &RedriveArgs, total: &ChangedJobs) -> String {
 }
 
 async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<ChangedJobs, Failure> {
-    let Conditions { key, tag, tenant, error, state } = &args.conditions;
+    let Conditions { key, tag, tenant, error, cause, since, until, state } = &args.conditions;
     let mut total = ChangedJobs::default();
     for index in 0..args.ids.len().max(1) {
         let selection = JobSelection {
@@ -92,7 +103,15 @@ async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<Cha
             dry_run: args.dry_run,
             ..JobSelection::default()
         };
-        let filter = JobFilter { selection, state: *state, error: error.clone(), reader: None };
+        let filter = JobFilter {
+            selection,
+            state: *state,
+            error: error.clone(),
+            cause: cause.clone(),
+            since_ms: *since,
+            until_ms: *until,
+            reader: None,
+        };
         total.add(&change_all(broker, (&args.group, topic), JobAction::Redrive, filter).await?);
     }
     Ok(total)

@@ -11,9 +11,9 @@ use waybill_protocol::remoting::{JobSelection, SelectedJobs};
 use crate::broker::{Address, Broker};
 use crate::commands::job::state_parser;
 use crate::failure::Failure;
-use crate::{names, output};
+use crate::{names, output, timestamp};
 
-const FILTERS: [&str; 4] = ["tenant", "tags", "sql", "error"];
+const FILTERS: [&str; 7] = ["tenant", "tags", "sql", "error", "cause", "since", "until"];
 const ALONE: [&str; 4] = ["id", "key", "offset", "all"];
 
 fn selectors() -> ArgGroup {
@@ -50,7 +50,7 @@ pub(super) struct Selection {
     tenant: Option<String>,
     /// All jobs with one of these tags: 'a || b'
     #[arg(long, value_name = "EXPRESSION", value_parser = NonEmptyStringValueParser::new())]
-    #[arg(visible_alias = "tag")]
+    #[arg(visible_aliases = ["tag", "function"])]
     tags: Option<String>,
     /// All jobs whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", value_parser = NonEmptyStringValueParser::new())]
@@ -58,6 +58,15 @@ pub(super) struct Selection {
     /// All jobs whose last error contains this text
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
+    /// All jobs that have failed for this cause, as `job list --by cause` names it
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    cause: Option<String>,
+    /// All jobs that have ended, or else arrived, at or after this time: 2h, or a date
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    since: Option<i64>,
+    /// All jobs that have ended, or else arrived, before this time
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
+    until: Option<i64>,
     /// All jobs in this state that meet the other conditions
     #[arg(long, value_parser = state_parser(), conflicts_with_all = ["offset", "queue"])]
     state: Option<JobState>,
@@ -102,8 +111,15 @@ impl Selection {
             dry_run,
             from: None,
         };
-        let filter =
-            JobFilter { selection, state: self.state, error: self.error.clone(), reader: None };
+        let filter = JobFilter {
+            selection,
+            state: self.state,
+            error: self.error.clone(),
+            cause: self.cause.clone(),
+            since_ms: self.since,
+            until_ms: self.until,
+            reader: None,
+        };
         let total = change_all(broker, (&self.group, &self.topic), action, filter).await?;
         Ok(Tally { is_draining: total.is_draining, ..Tally::new(total.selected, dry_run) })
     }

@@ -3,7 +3,7 @@
 use waybill_admin::{groups, queues};
 use waybill_protocol::internal::job_queue::{
     BY_CODE, CodeRecord, Definition, Difference, HomeChoice, Parts, Settings, SharedChange,
-    StatedSettings,
+    StatedSettings, set_held,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
@@ -21,6 +21,8 @@ pub(super) enum Change<'a> {
     Update(&'a ChangeArgs),
     Pause,
     Resume,
+    Hold(&'a str),
+    Release(&'a str),
 }
 
 /// A new queue with a home needs only most brokers, and any one of them creates it there.
@@ -116,6 +118,9 @@ impl Change<'_> {
             (Self::Update(_), false) => "unchanged",
             (Self::Pause, _) => "paused",
             (Self::Resume, _) => "resumed",
+            (Self::Hold(_), _) => "holds the tenant",
+            (Self::Release(_), true) => "has released the tenant",
+            (Self::Release(_), false) => "did not hold the tenant",
         };
         print(format, &wanted.group, result, (&joined, brokers))
     }
@@ -134,6 +139,10 @@ impl Change<'_> {
                 CodeRecord::fix(group, &args.settings.0);
             }
             Self::Pause | Self::Resume => group.consume_enable = matches!(self, Self::Resume),
+            Self::Hold(tenant) | Self::Release(tenant) => {
+                let is_held = matches!(self, Self::Hold(_));
+                set_held(&mut group.attributes, tenant, is_held).map_err(Failure::failed)?;
+            }
         }
         match self.code_may_change() {
             Some(true) => CodeRecord::begin(group, true),
@@ -148,6 +157,7 @@ impl Change<'_> {
             Self::Create(_) => StatedSettings::default(),
             Self::Update(args) => StatedSettings::of_update(&args.settings.0),
             Self::Pause | Self::Resume => StatedSettings::of_pause(),
+            Self::Hold(_) | Self::Release(_) => StatedSettings::default(),
         }
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use waybill_ops::text::printable;
 use waybill_protocol::blocked::{Backlog, Explanation, ReasonCount};
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
-use waybill_protocol::internal::job_queue::PULL_WARNING;
+use waybill_protocol::internal::job_queue::{PULL_WARNING, held_tenants};
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -100,8 +101,10 @@ fn counts(CountedQueue { counts, approximate, group, placement, .. }: &CountedQu
     let about = if *approximate { "about " } else { "" };
     let paused = if group.consume_enable { "" } else { ", paused" };
     let home = placement.describe().map(|home| format!("\n  home: {home}")).unwrap_or_default();
+    let held = Vec::from_iter(held_tenants(&group.attributes).map(printable)).join(", ");
+    let held = if held.is_empty() { held } else { format!("\n  held tenants: {held}") };
     format!(
-        "job queue {}{paused}{home}\n  \
+        "job queue {}{paused}{home}{held}\n  \
          unfinished: {scheduled} scheduled, {waiting} waiting, {running} running, \
          {retrying} retrying\n  \
          ended: {about}{succeeded} succeeded, {failed} failed, {cancelled} cancelled, \

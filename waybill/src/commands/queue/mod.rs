@@ -38,9 +38,9 @@ Example:
   waybill queue update videos --job-timeout 12h --retries default")]
     Update(ChangeArgs),
     /// Stop starting jobs; running jobs continue, and new jobs wait
-    Pause(NameArgs),
+    Pause(PauseArgs),
     /// Let a paused job queue start jobs again
-    Resume(NameArgs),
+    Resume(PauseArgs),
     /// Move a job queue to one broker, or spread it over all, while it stays in use
     #[command(after_help = "\
 Examples:
@@ -64,6 +64,15 @@ pub(crate) struct NameArgs {
     /// The job queue
     #[arg(value_name = "QUEUE", value_parser = queue_name)]
     name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PauseArgs {
+    #[command(flatten)]
+    queue: NameArgs,
+    /// Hold or release only the jobs of this tenant
+    #[arg(long, value_name = "VALUE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    tenant: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -117,8 +126,12 @@ impl Command {
             Self::Move(args) => return home::run(args, format).await,
             Self::Create(args) => return change::create(args, format).await,
             Self::Update(args) => (Change::Update(args), &args.queue),
-            Self::Pause(queue) => (Change::Pause, queue),
-            Self::Resume(queue) => (Change::Resume, queue),
+            Self::Pause(PauseArgs { queue, tenant }) => {
+                (tenant.as_deref().map_or(Change::Pause, Change::Hold), queue)
+            }
+            Self::Resume(PauseArgs { queue, tenant }) => {
+                (tenant.as_deref().map_or(Change::Resume, Change::Release), queue)
+            }
         };
         change.run(locate::Survey::of(&queue.address, &queue.name).await, &queue.name, format).await
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use waybill_admin::{groups, jobs, queues};
-use waybill_protocol::internal::job_queue::{Placement, Settings, is_queue_group};
+use waybill_protocol::internal::job_queue::{Placement, Settings, held_tenants, is_queue_group};
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
@@ -18,6 +18,8 @@ use crate::output::{self, Format};
 pub(super) struct Queue {
     name: String,
     paused: bool,
+    #[serde(rename = "heldTenants", skip_serializing_if = "Vec::is_empty")]
+    held_tenants: Vec<String>,
     settings: Settings,
     #[serde(skip_serializing_if = "Option::is_none")]
     home: Option<String>,
@@ -31,6 +33,7 @@ impl Queue {
         Self {
             name: group.group_name.clone(),
             paused: !group.consume_enable,
+            held_tenants: held_tenants(&group.attributes).map(str::to_owned).collect(),
             settings: Settings::of(group),
             home,
             moving_from: leaving,

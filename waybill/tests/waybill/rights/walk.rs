@@ -67,7 +67,8 @@ const CLIENT_REQUESTS: &[(&[i32], &str)] = &[
     (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::REPORT_JOBS, own::JOB_STATUS], NEEDS_BOTH),
     (&[own::CANCEL_JOBS, own::RETRY_JOBS, own::BROWSE_JOBS, own::JOB_STATUSES], NEEDS_BOTH),
     (&[own::WRITE_OUTPUT, own::READ_OUTPUT], NEEDS_BOTH),
-    (&[own::CHANGE_JOBS], "no-topic no-sub no-group no-pub"),
+    (&[own::SEARCH_JOBS, own::TALLY_JOBS, own::FUNCTION_STATS], NEEDS_BOTH),
+    (&[own::CHANGE_JOBS, own::CHANGE_FOUND_JOBS], "no-topic no-sub no-group no-pub"),
 ];
 const BROKER_ONLY: &[i32] = &[
     own::CANCEL_MESSAGE,
@@ -79,6 +80,10 @@ const BROKER_ONLY: &[i32] = &[
     own::BROWSE_JOBS,
     own::JOB_STATUSES,
     own::CHANGE_JOBS,
+    own::SEARCH_JOBS,
+    own::CHANGE_FOUND_JOBS,
+    own::TALLY_JOBS,
+    own::FUNCTION_STATS,
     own::WRITE_OUTPUT,
     own::READ_OUTPUT,
     own::DESCRIBE_CLUSTER,
@@ -105,7 +110,7 @@ async fn every_request_rejects_a_user_who_lacks_one_right() {
                      commitOrRollback=8 msgId=id"
                 ),
                 CONSUMER_SEND_MSG_BACK | VIEW_MESSAGE_BY_ID => format!("topic= offset={position}"),
-                own::CHANGE_JOBS => "action=run".to_owned(),
+                own::CHANGE_JOBS | own::CHANGE_FOUND_JOBS => "action=run".to_owned(),
                 _ => String::new(),
             };
             command(code, &fields).with_body(BODY.replace("USER", user))

@@ -440,6 +440,20 @@ impl Ledger {
         all.saturating_sub(lanes.skipped.below(offset)).min(lanes.jobs())
     }
 
+    /// Returns the fairness key by which a queue has lanes, if it has any.
+    pub(in crate::core) fn fair_lane_property(&self, queue: u32) -> Option<PropertyName> {
+        let lanes = &self.queues.get(&queue)?.lanes;
+        lanes.lowest()?;
+        if lanes.are_by(SHARDING_KEY) { None } else { lanes.property }
+    }
+
+    /// Like [`Ledger::is_in_lane`], for a message whose value of that key is known.
+    pub(in crate::core) fn is_in_fair_lane(&self, queue: u32, offset: u64, key: u64) -> bool {
+        let id = LaneId { order_group: NO_GROUP, key };
+        let lane = self.queues.get(&queue).and_then(|queue| queue.lanes.get(id));
+        lane.is_some_and(|lane| (lane.from..=lane.last).contains(&offset))
+    }
+
     /// Returns whether a message without an open row waits in a lane, and so is not done.
     pub fn is_in_lane(&self, queue: u32, offset: u64, reader: &mut dyn MessageReader) -> bool {
         self.queues.get(&queue).is_some_and(|it| it.lanes.contains(queue, offset, reader))

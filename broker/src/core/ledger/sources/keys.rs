@@ -145,7 +145,7 @@ impl WorkView for KeySource {
             }
             survey.offer(queue, ORDINARY_ROW, others);
         }
-        if !survey.allowance.limits_keys() || queue.is_claimed() {
+        if !survey.allowance.tells_keys_apart() || queue.is_claimed() {
             // Keys make no difference, so their number need not cost anything.
             let count = queue.lanes.jobs() + unread;
             return survey.offer(queue, Candidate::Unread, count);
@@ -160,6 +160,7 @@ impl WorkView for KeySource {
             let key = with_leases(key);
             let is_closed = survey.allowance.facts.closed.is_some();
             if !is_closed {
+                survey.allowance.permits_tenant(key.key)?;
                 survey.allowance.permits_key(survey.leases_of(key))?;
                 if survey.credit_of(key.key) == 0 {
                     return Err(Blocked::KeyRate);

@@ -60,9 +60,14 @@ impl Receiver {
             self.add_facts(resolved, &pick.batch, pick.checkpoints, &mut payloads)?;
         }
         let date_ms = self.state.date();
-        for (message, (entry, _)) in pick.batch.messages.iter().zip(&payloads) {
+        let stats = &resolved.group_topic.stats;
+        for (message, (entry, payload)) in pick.batch.messages.iter().zip(&payloads) {
             if message.first_pop_ms == pick.now_ms {
-                resolved.group_topic.stats.waits.observe(date_ms - entry.store_time_ms);
+                let wait_ms = date_ms - entry.store_time_ms;
+                stats.all.waits.observe(wait_ms);
+                if let Some(functions) = &stats.functions {
+                    self.state.count_function_wait(functions, (entry, payload), wait_ms);
+                }
             }
         }
         encode(topic, pick.batch, payloads)

@@ -392,7 +392,10 @@ impl<'a> PopPoll<'a> {
 fn has_room(batch: &LeasedBatch) -> bool {
     !batch.messages.is_empty()
         || !batch.is_group_limited
-        || matches!(batch.blocked, Some(Blocked::KeyLeases { .. } | Blocked::KeyRate))
+        || matches!(
+            batch.blocked,
+            Some(Blocked::TenantHeld { .. } | Blocked::KeyLeases { .. } | Blocked::KeyRate)
+        )
 }
 
 /// Limits the receive of a failing worker. A repeated receive still gets its lost messages.

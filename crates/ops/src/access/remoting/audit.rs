@@ -125,8 +125,11 @@ impl Access {
             topic: field("topic"),
             detail: detail(command),
         });
-        let is_later_page = matches!(code, own::CANCEL_JOBS | own::RETRY_JOBS | own::CHANGE_JOBS)
-            && body(command).is_some_and(|it: JobFilter| it.selection.from.is_some());
+        let is_later_page = matches!(
+            code,
+            own::CANCEL_JOBS | own::RETRY_JOBS | own::CHANGE_JOBS | own::CHANGE_FOUND_JOBS
+        ) && body(command)
+            .is_some_and(|it: JobFilter| it.selection.from.is_some());
         let is_declaration = code == own::CHANGE_SCHEDULES
             && matches!(body(command), Some(ScheduleRequest::Declare(_)));
         let step = Step::of(command);

@@ -49,7 +49,7 @@ impl Effect {
             {
                 Self::Work
             }
-            CANCEL_JOBS | RETRY_JOBS | CHANGE_JOBS
+            CANCEL_JOBS | RETRY_JOBS | CHANGE_JOBS | CHANGE_FOUND_JOBS
                 if body(request).is_some_and(|it: JobFilter| it.selection.dry_run) =>
             {
                 Self::Work
@@ -127,6 +127,9 @@ const READS: &[i32] = &[
     JOB_STATUSES,
     READ_OUTPUT,
     BROWSE_JOBS,
+    SEARCH_JOBS,
+    TALLY_JOBS,
+    FUNCTION_STATS,
     LIST_JOBS,
     LIST_LEASES,
     LIST_DEAD_LETTERS,

@@ -151,7 +151,9 @@ impl RequestPlan {
                 let topic = optional("topic").filter(|topic| topic != HALF_TOPIC);
                 topic.into_iter().fold(self, Self::send)
             }
-            Needs::Consume if canonical(command.code) == own::CHANGE_JOBS => {
+            Needs::Consume
+                if matches!(canonical(command.code), own::CHANGE_JOBS | own::CHANGE_FOUND_JOBS) =>
+            {
                 let (group, topic) = (field("consumerGroup")?, field("topic")?);
                 let action = command.ext.get(ACTION).and_then(JobAction::of_word);
                 self.operation(

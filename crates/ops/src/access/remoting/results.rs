@@ -63,7 +63,10 @@ pub(super) fn filtered_topic(command: &Command) -> Option<&str> {
         | request::PULL_MESSAGE
         | request::LITE_PULL_MESSAGE
         | own::BROWSE_JOBS
+        | own::SEARCH_JOBS
+        | own::TALLY_JOBS
         | own::CHANGE_JOBS
+        | own::CHANGE_FOUND_JOBS
         | own::CANCEL_JOBS
         | own::RETRY_JOBS => command.ext.get("topic"),
         _ => None,

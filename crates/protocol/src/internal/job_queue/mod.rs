@@ -1,6 +1,7 @@
 //! A job queue: a topic and a group of one name, with the settings that jobs need. Pure.
 
 mod by_code;
+mod holds;
 mod own_settings;
 mod placement;
 mod settings;
@@ -12,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
+pub(crate) use self::holds::is_hold;
+pub use self::holds::{HELD_MAX, held_tenants, set_held};
 pub use self::own_settings::OwnSettings;
 pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};

@@ -129,6 +129,14 @@ pub const FIELDS: &[Field] = &[
         target: Target::Attribute(&rows::EXPIRE_AFTER),
     },
     Field {
+        name: "lateAfterMs",
+        option: "late-after",
+        label: "jobs are late after",
+        meaning: "Wait in the queue after which a job counts as late, which raises an alert",
+        kind: Kind::Millis,
+        target: Target::Attribute(&rows::LATE_AFTER),
+    },
+    Field {
         name: "keepFailedMs",
         option: "keep-failed",
         label: "failed jobs stay for",

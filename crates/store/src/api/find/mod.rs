@@ -2,6 +2,7 @@
 
 pub(crate) mod by_property;
 mod catch_up;
+pub(crate) mod indexed;
 
 use std::ops::Range;
 

@@ -56,6 +56,11 @@ public final class QueueSettings {
     return with("expireAfter", time);
   }
 
+  /** Sets the wait after which a job raises an alert. The job still runs. */
+  public QueueSettings lateAfter(Duration time) {
+    return with("lateAfter", time);
+  }
+
   /** Sets how long a failed job stays. */
   public QueueSettings keepFailed(Duration time) {
     return with("keepFailed", time);

@@ -106,6 +106,7 @@ class SendingTest extends WithServer {
             .jobTimeout(hour)
             .stallTimeout(hour.dividedBy(2))
             .expireAfter(hour)
+            .lateAfter(hour)
             .keepFailed(hour)
             .concurrencyLimit(9)
             .tenantConcurrencyLimit(3)

@@ -52,6 +52,7 @@ record WaybillProperties(
       Duration jobTimeout,
       Duration stallTimeout,
       Duration expireAfter,
+      Duration lateAfter,
       Duration keepFailed,
       Duration keepResults,
       Integer concurrencyLimit,
@@ -70,6 +71,7 @@ record WaybillProperties(
       settings = with(settings, QueueSettings::jobTimeout, jobTimeout);
       settings = with(settings, QueueSettings::stallTimeout, stallTimeout);
       settings = with(settings, QueueSettings::expireAfter, expireAfter);
+      settings = with(settings, QueueSettings::lateAfter, lateAfter);
       settings = with(settings, QueueSettings::keepFailed, keepFailed);
       settings = with(settings, QueueSettings::keepResults, keepResults);
       settings = with(settings, QueueSettings::concurrencyLimit, concurrencyLimit);
