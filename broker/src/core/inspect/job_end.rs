@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
-use waybill_protocol::job::{CAUSE, JobName, JobRecord, JobState, JobStatus, results};
+use waybill_protocol::job::{CAUSE, JobJoins, JobName, JobRecord, JobState, JobStatus, results};
 use waybill_protocol::message::{StoredMessage, peek_properties, properties};
 use waybill_protocol::names::dlq_topic;
 use waybill_store::QueueKey;
@@ -120,6 +120,27 @@ impl Inspector {
             record.history = json_property(&found, results::HISTORY).unwrap_or_default();
             record
         }))
+    }
+
+    /// Returns a job's joins. Those of a job that can no longer run are only in its result.
+    pub(super) async fn joins_of(
+        &self,
+        group: &GroupInfo,
+        job: &JobStatus,
+    ) -> Result<Option<JobJoins>, BrokerError> {
+        let queue = &group.config.group_name;
+        // The group of a job queue may also read other topics, whose jobs can have the same ids.
+        if job.topic != *queue {
+            return Ok(None);
+        }
+        if !matches!(job.state, JobState::Succeeded | JobState::Cancelled) {
+            return Ok(self.state.joins_of_id(group.id, &job.message_id));
+        }
+        let name = JobName::Id(&job.message_id);
+        let search = EndSearch { group: queue, topic: queue, name, since_ms: 0 };
+        let results = self.results_of(search).await?.into_iter().rev();
+        let newest = results.max_by_key(|(end, _)| end.stored_at);
+        Ok(newest.and_then(|(_, found)| json_property(&found, results::JOINS)))
     }
 
     /// Completes the status of a dead letter, which knows neither its job's send nor its start.

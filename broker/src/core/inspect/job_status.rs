@@ -71,6 +71,9 @@ impl Inspector {
                 if let Some(position) = status.position.filter(|_| query.with_message) {
                     job.stored_message = self.state.search_body(position, &mut 0).await?;
                 }
+                if query.with_message {
+                    job.joins = self.joins_of(&group, &job.status).await?;
+                }
                 self.state.exits.explain(group.id, &mut job.history);
                 return Ok(job);
             }

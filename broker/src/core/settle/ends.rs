@@ -182,6 +182,8 @@ impl Settler {
                 body,
                 note,
                 cancellation: Vec::new(),
+                // A failed parent keeps its joins for a redrive.
+                joins: None,
             });
         }
         let mut by_topic = Vec::new();

@@ -121,6 +121,7 @@ impl Settler {
                 body,
                 note: note.clone(),
                 cancellation: Vec::new(),
+                joins: state.joins_at(of, job),
             };
             let topic = results::topic(&of.group_name);
             let result = self.encode_result(

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
 use waybill_protocol::internal::joins::PARENT;
-use waybill_protocol::job::{JobState, results};
+use waybill_protocol::job::{JobJoins, JobState, results};
 use waybill_protocol::message::{peek_sys_flag, properties, sys_flag};
 use waybill_protocol::names::validate_topic;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
@@ -40,6 +40,7 @@ pub(super) struct JobResult {
     pub(super) note: JobNote,
     /// The key of the row that cancels the job, from which a repair can restore that row.
     pub(super) cancellation: Vec<u8>,
+    pub(super) joins: Option<JobJoins>,
 }
 
 /// Returns the key under which the results of a job are found. Spaces separate keys.
@@ -150,6 +151,10 @@ impl Settler {
         let attempts: SmallVec<[_; 2]> = end.note.history.iter().map(|it| &it.facts).collect();
         let history = serde_json::to_string(attempts.as_slice()).unwrap_or_default();
         add_if_it_fits(&mut raw, results::HISTORY, &history);
+        if let Some(joins) = &end.joins {
+            let joins = serde_json::to_string(joins).unwrap_or_default();
+            add_if_it_fits(&mut raw, results::JOINS, &joins);
+        }
         let mut message = own_message(topic, self.state.store_host(), now, end.body, raw);
         message.sys_flag = once;
         encode(&message).ok()

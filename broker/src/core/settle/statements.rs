@@ -145,7 +145,9 @@ impl Edit<'_> {
             return effect;
         }
         let ends = self.ends();
+        let mut joins = None;
         if state.joins.is_used() {
+            joins = state.joins_at(of, job);
             state.end_joins(of, job, &mut ends.rows);
         }
         if let Some(Statement { report, message: Some(message), .. }) = statement {
@@ -161,6 +163,7 @@ impl Edit<'_> {
                 body: report.result.clone().unwrap_or_default(),
                 note,
                 cancellation: Vec::new(),
+                joins,
             });
             of.notes.end_job(
                 job,
@@ -227,9 +230,11 @@ impl Edit<'_> {
         }
         let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
         let position = message.map_or(0, |it| it.entry.position);
+        let mut joins = None;
         if let Some(message) = message
             && end == ForcedEnd::Cancel
         {
+            joins = settler.state.joins_at(of, job);
             let rows = &mut self.ends.get_or_insert_default().rows;
             settler.state.cancel_joins(
                 (of, self.ledger),
@@ -266,6 +271,7 @@ impl Edit<'_> {
                 attempts,
                 note,
                 cancellation: of.notes.key(job).encode(NOTES),
+                joins,
                 ..JobResult::default()
             });
         }

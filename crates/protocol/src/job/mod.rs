@@ -10,7 +10,9 @@ mod status;
 mod token;
 
 pub use errors::{ERROR_BYTES_MAX, error_line, shorten_error};
-pub use record::{Attempt, AwaitedJoin, JobRecord, SKIPPED, UNKNOWN, WITH_MESSAGE};
+pub use record::{
+    Attempt, AwaitedJoin, JobJoins, JobRecord, JoinOutline, SKIPPED, UNKNOWN, WITH_MESSAGE,
+};
 pub use report::{
     CHECKPOINT_BYTES_MAX, JobOutcome, PROGRESS_TEXT_BYTES_MAX, Progress, RESULT_BYTES_MAX, Report,
     ReportAnswer, ReportAnswers, ReportBatch, ReportEntry, ReportError,

@@ -46,6 +46,32 @@ pub struct AwaitedJoin {
     pub ended: u32,
 }
 
+/// The children of one join. Child `N`, from 0, has the id `PREFIX/N`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JoinOutline {
+    /// The name of the join.
+    pub name: String,
+    /// The job queue of the children, with its namespace.
+    pub queue: String,
+    /// The start of their ids.
+    pub prefix: String,
+    /// Their number.
+    pub count: u32,
+}
+
+/// The joins of one job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobJoins {
+    /// The first few, in the order of their names.
+    pub first: Vec<JoinOutline>,
+    /// The number of all.
+    pub count: u32,
+}
+
 /// A status with the job's past. Its JSON is also that of a [`JobStatus`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -81,6 +107,9 @@ pub struct JobRecord {
     /// The job's encoded message, on request and while it is stored.
     #[serde(skip_serializing_if = "Option::is_none", with = "super::base64_bytes")]
     pub stored_message: Option<Bytes>,
+    /// The job's joins, if it has any and its message was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joins: Option<JobJoins>,
 }
 
 impl JsonBody for JobRecord {}
@@ -122,6 +151,7 @@ impl JobRecord {
             (attempt.worker, attempt.error) = (None, None);
         }
         self.waits_for.clear();
+        self.joins = None;
         Self { status: self.status.without_details(), key_held_by: Vec::new(), ..self }
     }
 }

@@ -23,6 +23,8 @@ pub const JOB_TAG: &str = "WAYBILL_JOB_TAG";
 pub const JOB_PRIORITY: &str = "WAYBILL_JOB_PRIORITY";
 /// The property with the last [`Attempt`](super::Attempt)s, as a JSON array.
 pub const HISTORY: &str = "WAYBILL_HISTORY";
+/// The property with the [`JobJoins`](super::JobJoins) of a parent, as JSON.
+pub const JOINS: &str = "WAYBILL_JOINS";
 /// The property with the pop times of the deliveries whose outcomes were accepted, as a JSON array.
 pub const REPORTED: &str = "WAYBILL_REPORTED";
 

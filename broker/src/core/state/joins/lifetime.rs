@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::joins::{CheckpointJoin, Condition, parent_name, split_namespace};
-use waybill_protocol::job::{AwaitedJoin, CHECKPOINT, JobRecord, Progress};
+use waybill_protocol::job::{AwaitedJoin, CHECKPOINT, JobJoins, JobRecord, Progress};
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::names::in_namespace;
 use waybill_store::{Batch, Keyspace, Pins, QueueKey, StoreError};
@@ -61,6 +61,28 @@ impl State {
             table.insert_join(key, serde_json::from_slice(value).ok()?);
         }
         Some(())
+    }
+
+    /// Returns the joins of a job, for its result. The table forgets them when the job ends.
+    pub(in crate::core) fn joins_at(
+        &self,
+        of: &GroupTopic,
+        (queue, offset): Job,
+    ) -> Option<JobJoins> {
+        if !self.joins.is_used() {
+            return None;
+        }
+        let table = self.joins.lock();
+        table.outline(table.at(of.job(queue, offset))?)
+    }
+
+    /// Returns the joins of the newest job with an id, while it is unfinished or can be redriven.
+    pub(in crate::core) fn joins_of_id(&self, group: u32, id: &str) -> Option<JobJoins> {
+        if !self.joins.is_used() {
+            return None;
+        }
+        let table = self.joins.lock();
+        table.outline(table.newest(group, id)?)
     }
 
     /// Removes the joins of a job that has succeeded or has moved to another broker.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::internal::joins::{Condition, split_child_id};
+use waybill_protocol::job::{JobJoins, JoinOutline};
 use waybill_store::{Batch, Keyspace, QueueKey};
 
 use super::join::Join;
@@ -13,6 +14,8 @@ use crate::rows::note::JobKey;
 
 /// The most cancelled parents of one round. As many may repeat their cancels at one time.
 const ROUND_PARENTS: usize = 256;
+/// The joins that a status or a result names. They share the space for a result's properties.
+const OUTLINES_MAX: usize = 16;
 
 /// The number of a parent, and the name of one of its joins.
 pub(crate) type JoinKey = (u64, String);
@@ -104,6 +107,33 @@ impl JoinTable {
 
     pub(in crate::core) fn joins_of(&self, number: u64) -> impl Iterator<Item = (&JoinKey, &Join)> {
         self.joins.range((number, String::new())..).take_while(move |(key, _)| key.0 == number)
+    }
+
+    /// Returns the latest parent with this id that is not cancelled.
+    pub(super) fn newest(&self, group: u32, id: &str) -> Option<u64> {
+        let named = (group, id.to_owned(), 0)..=(group, id.to_owned(), u64::MAX);
+        self.by_id.range(named).next_back().map(|(.., number)| *number)
+    }
+
+    /// Says where the children of a parent are. Returns `None` if it has none.
+    pub(super) fn outline(&self, number: u64) -> Option<JobJoins> {
+        let mut joins = JobJoins::default();
+        for ((_, name), join) in self.joins_of(number) {
+            // Until its claim, the ids of a join may be those of other jobs.
+            if !join.has_begun() || join.row.is_unclaimed {
+                continue;
+            }
+            joins.count += 1;
+            if joins.first.len() < OUTLINES_MAX {
+                let mut outline = JoinOutline::default();
+                outline.name.clone_from(name);
+                outline.queue.clone_from(&join.row.queue);
+                outline.prefix.clone_from(&join.row.prefix);
+                outline.count = join.row.count;
+                joins.first.push(outline);
+            }
+        }
+        if joins.count == 0 { None } else { Some(joins) }
     }
 
     pub(in crate::core) fn add_parent(
