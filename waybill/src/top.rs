@@ -11,7 +11,7 @@ use crate::commands::lease::table::printable;
 use crate::failure::Failure;
 use crate::monitor::{
     Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
-    count_text, nearest_text, pace,
+    count_text, nearest_text, pace, queue_count_text,
 };
 use crate::output::{self, Format};
 use crate::terminal::{self, Keys, Size};
@@ -163,7 +163,8 @@ fn text(monitor: &Monitor, max: usize, columns: usize) -> String {
     for notice in snapshot.notices.iter().take(max) {
         let mark = if notice.severity == Severity::Critical { "!!" } else { " !" };
         let nearest = nearest_text(notice.nearest_topic.as_deref());
-        let line = printable(&format!("{mark} {}. {}{nearest}", notice.title, notice.reason));
+        let (title, reason) = notice.texts();
+        let line = printable(&format!("{mark} {title}. {reason}{nearest}"));
         out += &(terminal::wrap(&line, columns) + "\n");
     }
     if snapshot.notices.is_empty() {
@@ -249,7 +250,9 @@ fn reason_lines(snapshot: &Snapshot) -> Vec<String> {
         let Some(backlog) = snapshot.backlogs.get(group) else { continue };
         for jobs in backlog.waiting().reasons() {
             if jobs.reason.alarm().is_none() {
-                lines.push(format!("In {}, {}", printable(group), count_text(jobs, group)));
+                let is_queue = snapshot.job_queues.contains(group);
+                let text = if is_queue { queue_count_text } else { count_text };
+                lines.push(format!("In {}, {}", printable(group), text(jobs, group)));
             }
         }
     }

@@ -9,7 +9,7 @@ use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
 use super::figures::counted;
 use super::members::Members;
 use super::reading::{Reading, Sample};
-use super::waiting::{count_text, failing_text};
+use super::waiting::{count_text, failing_text, queue_count_text};
 
 /// A disk is reported this many percent before retention starts to drop messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
@@ -50,6 +50,9 @@ pub(crate) struct Notice {
     /// Whether the notice names a user, which only administrators may see.
     #[serde(skip)]
     pub(crate) names_user: bool,
+    /// The title and the reason for people, if the group is a job queue. JSON keeps the others.
+    #[serde(skip)]
+    pub(super) queue_texts: Option<(String, String)>,
 }
 
 impl Notice {
@@ -63,6 +66,21 @@ impl Notice {
             nearest_topic: None,
             remedy: Remedy::None,
             names_user: false,
+            queue_texts: None,
+        }
+    }
+
+    /// Adds the texts for a job queue. The title follows the queue's name.
+    pub(super) fn or_in_queue(self, title: &str, reason: impl Into<String>) -> Self {
+        let queue = self.group.as_deref().unwrap_or_default();
+        Self { queue_texts: Some((format!("{queue} {title}"), reason.into())), ..self }
+    }
+
+    /// Returns the title and the reason as people read them.
+    pub(crate) fn texts(&self) -> (&str, &str) {
+        match &self.queue_texts {
+            Some((title, reason)) => (title, reason),
+            None => (&self.title, &self.reason),
         }
     }
 }
@@ -138,7 +156,9 @@ pub(super) fn notices(
     for group in paused {
         let reason = format!("To resume it: waybill group resume '{group}'");
         let notice = Notice::new(Severity::Warning, format!("{group} is paused"), reason);
-        notices.push(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice });
+        let notice = Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice };
+        let reason = format!("To resume it: waybill queue resume '{group}'");
+        notices.push(notice.or_in_queue("is paused", reason));
     }
     for (group, count) in dead_letters.into_iter().filter(|(_, count)| *count > 0) {
         let title = format!("{group} has {}", counted(count, "dead letter"));
@@ -147,7 +167,9 @@ pub(super) fn notices(
             title,
             "Jobs have failed or expired. Fix the cause, then redrive.",
         );
-        notices.push(Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice });
+        let notice = Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice };
+        let title = format!("has {}", counted(count, "failed or expired job"));
+        notices.push(notice.or_in_queue(&title, "Fix the cause, then redrive."));
     }
     notices
 }
@@ -254,37 +276,46 @@ fn check_subscription(
         Some(rows.iter().map(|row| count(row)).sum()).filter(|sum: &u64| *sum > 0)
     };
     let messages = |count| format!("{} of {topic}", counted(count, "message"));
-    let mut report = |severity, remedy, title: &str, reason: String| {
-        let (title, group, topic) =
-            (format!("{group} {title}"), Some(group.to_owned()), Some(topic.to_owned()));
-        notices.push(Notice { group, topic, remedy, ..Notice::new(severity, title, reason) });
+    let jobs = |count| counted(count, "job");
+    let notice = |severity, remedy, title: &str, reason: String| Notice {
+        group: Some(group.to_owned()),
+        topic: Some(topic.to_owned()),
+        remedy,
+        ..Notice::new(severity, format!("{group} {title}"), reason)
     };
     if let Some(count) = sum(|row| row.dropped_soon) {
         let reason = format!("Retention will soon drop {} unfinished.", messages(count));
-        report(Severity::Critical, Remedy::Group, "is about to lose messages", reason);
+        let notice = notice(Severity::Critical, Remedy::Group, "is about to lose messages", reason);
+        let reason = format!("Retention will soon drop {} unfinished.", jobs(count));
+        notices.push(notice.or_in_queue("is about to lose jobs", reason));
     }
-    for jobs in reasons {
-        if let Some(title) = jobs.reason.alarm() {
-            let remedy = if jobs.reason.needs_worker() { Remedy::Group } else { Remedy::Leases };
-            report(
-                Severity::Critical,
-                remedy,
-                title,
-                format!("In {topic}, {}", count_text(jobs, group)),
-            );
+    for waiting in reasons {
+        if let Some(title) = waiting.reason.alarm() {
+            let remedy = if waiting.reason.needs_worker() { Remedy::Group } else { Remedy::Leases };
+            let reason = format!("In {topic}, {}", count_text(waiting, group));
+            let notice = notice(Severity::Critical, remedy, title, reason);
+            let title = waiting.reason.queue_alarm().unwrap_or(title);
+            notices.push(notice.or_in_queue(title, queue_count_text(waiting, group)));
         }
     }
     if let Some(count) = sum(|row| row.failing) {
         let reason = format!("{} reached a third attempt without an ack.", messages(count));
-        report(Severity::Warning, Remedy::FailingLeases, "keeps failing", reason);
+        let notice = notice(Severity::Warning, Remedy::FailingLeases, "keeps failing", reason);
+        let reason = format!("{} reached a third attempt.", jobs(count));
+        notices.push(notice.or_in_queue("keeps failing", reason));
     }
     if let Some(count) = sum(|row| row.ending_soon) {
         let reason = format!("{} used 90 % of the lease time without a renewal.", messages(count));
-        report(Severity::Warning, Remedy::Leases, "has leases that expire soon", reason);
+        let notice =
+            notice(Severity::Warning, Remedy::Leases, "has leases that expire soon", reason);
+        let reason =
+            format!("{} will soon go to another worker, for lack of a heartbeat.", jobs(count));
+        notices.push(notice.or_in_queue("has jobs without a heartbeat", reason));
     }
     if sum(|row| row.counts.differing_filters.len() as u64).is_some() {
         let reason = format!("A message of {topic} that one member skips is skipped for all.");
-        report(Severity::Warning, Remedy::Group, "has members with different filters", reason);
+        let title = "has members with different filters";
+        notices.push(notice(Severity::Warning, Remedy::Group, title, reason));
     }
 }
 

@@ -8,7 +8,7 @@ use waybill_protocol::blocked::{Backlog, Blocked, RecentLoss, UnreadTopic};
 use super::attention::{Notice, Remedy, Severity};
 use super::figures::{counted, span};
 use super::reading::{Reading, Sample};
-use super::waiting::{count_text, missing_text, reason_text};
+use super::waiting::{count_text, missing_text, queue_count_text, reason_text};
 use crate::commands::topic::is_system;
 
 /// The time that workers get to start, or to ask again, before their absence is reported.
@@ -143,7 +143,8 @@ fn check_stall(group: &str, activity: &Activity, backlog: &Backlog, notices: &mu
                 || (jobs.reason == Blocked::NotReceiving && is_idle)
             {
                 let reason = format!("In {topic}, {}", count_text(jobs, group));
-                notices.push(of_group(Severity::Warning, group, topic, "starts no jobs", reason));
+                let notice = of_group(Severity::Warning, group, topic, "starts no jobs", reason);
+                notices.push(notice.or_in_queue("starts no jobs", queue_count_text(jobs, group)));
             }
         }
     }

@@ -73,6 +73,16 @@ impl Snapshot {
             }
         }
         snapshot.notices.extend(super::neglect::notices(readings, &snapshot.backlogs));
+        for notice in &mut snapshot.notices {
+            // The group of a job queue may also read other topics.
+            let is_of_queue = notice.group.as_ref().is_some_and(|group| {
+                snapshot.job_queues.contains(group)
+                    && notice.topic.as_ref().is_none_or(|topic| topic == group)
+            });
+            if !is_of_queue {
+                notice.queue_texts = None;
+            }
+        }
         snapshot.notices.sort_by_key(|notice| notice.severity);
         snapshot.rank();
         snapshot

@@ -12,35 +12,60 @@ use crate::timestamp;
 
 /// Formats one job's reason with its label, its end and its remedy.
 pub(crate) fn reason_text(reason: &Blocked, group: Option<&str>) -> String {
-    text(reason, group, "until")
+    text(reason, &reason.to_string(), &remedy_text(reason, group), "until")
 }
 
 /// Returns a reason's remedy, whose command names the group.
 pub(crate) fn remedy_text(reason: &Blocked, group: Option<&str>) -> String {
-    let unit = match reason.label() {
-        "group_rate" | "key_rate" => " N is for a second, N/m for a minute and N/h for an hour.",
-        _ => "",
-    };
     let remedy = match group {
         // A snooze has this reason too. The remedy in JSON is released, and stays as it is.
         _ if matches!(reason, Blocked::RetryDelay { .. }) => format!(
             "A snoozed job runs again at the time that it has chosen. After a failure: {}",
             reason.remedy()
         ),
-        // The only character of a name that a shell would interpret.
-        Some(name) if name.contains('|') => reason.remedy().replace("GROUP", &format!("'{name}'")),
-        Some(name) => reason.remedy().replace("GROUP", name),
+        Some(name) => reason.remedy().replace("GROUP", &operand(name)),
         None => reason.remedy().to_owned(),
     };
-    remedy + unit
+    remedy + unit_text(reason)
+}
+
+/// Returns a reason's remedy, whose command names the job queue.
+pub(crate) fn queue_remedy_text(reason: &Blocked, queue: &str) -> String {
+    let remedy = reason.queue_remedy().replace("GROUP", "QUEUE");
+    remedy.replace("QUEUE", &operand(queue)) + unit_text(reason)
+}
+
+fn operand(name: &str) -> String {
+    // The only character of a name that a shell would interpret.
+    if name.contains('|') { format!("'{name}'") } else { name.to_owned() }
+}
+
+fn unit_text(reason: &Blocked) -> &'static str {
+    match reason.label() {
+        "group_rate" | "key_rate" => " N is for a second, N/m for a minute and N/h for an hour.",
+        _ => "",
+    }
 }
 
 /// Formats a count as `412 wait: all slots are busy (8) [slots]. Start more workers…`.
-pub(crate) fn count_text(ReasonCount { count, reason }: &ReasonCount, group: &str) -> String {
+pub(crate) fn count_text(jobs: &ReasonCount, group: &str) -> String {
+    counted_text(jobs, &jobs.reason.to_string(), &remedy_text(&jobs.reason, Some(group)))
+}
+
+/// Like [`count_text`], in the words of job queues.
+pub(crate) fn queue_count_text(jobs: &ReasonCount, queue: &str) -> String {
+    counted_text(jobs, &jobs.reason.queue_sentence(None), &queue_remedy_text(&jobs.reason, queue))
+}
+
+fn counted_text(
+    ReasonCount { count, reason }: &ReasonCount,
+    sentence: &str,
+    remedy: &str,
+) -> String {
     if *count == 1 {
-        format!("1 waits: {}", reason_text(reason, Some(group)))
+        format!("1 waits: {}", text(reason, sentence, remedy, "until"))
     } else {
-        format!("{} wait: {}", exact(*count), text(reason, Some(group), "the first until"))
+        format!("{} wait: {}", exact(*count), text(reason, sentence, remedy, "the first until"))
     }
 }
 
@@ -75,13 +100,13 @@ pub(crate) fn nearest_text(topic: Option<&str>) -> String {
     topic.map(|name| format!(" The nearest name is {name}.")).unwrap_or_default()
 }
 
-fn text(reason: &Blocked, group: Option<&str>, until: &str) -> String {
+fn text(reason: &Blocked, sentence: &str, remedy: &str, until: &str) -> String {
     let end = match reason.until_ms() {
         Some(ms) => format!(", {until} {}", timestamp::text(ms)),
         None => String::new(),
     };
     // The texts of an unknown reason come from the broker.
-    printable(&format!("{reason} [{}]{end}. {}", reason.label(), remedy_text(reason, group)))
+    printable(&format!("{sentence} [{}]{end}. {remedy}", reason.label()))
 }
 
 #[cfg(test)]
@@ -90,6 +115,27 @@ mod tests {
 
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md");
     const HEADING: &str = "| Reason | The job waits because | Remedy | Another worker helps |\n";
+
+    #[test]
+    fn a_job_queue_is_explained_in_its_own_words() {
+        for row in Blocked::ROWS {
+            let sentence = row.queue_sentence.unwrap_or(row.sentence);
+            let remedy = row.queue_remedy.unwrap_or(row.remedy);
+            let alarm = row.queue_alarm.or(row.alarm).unwrap_or_default();
+            for word in ["group", "lease", "slot", "fairness", "member", "message", "GROUP"] {
+                let texts = [sentence, remedy, alarm];
+                assert!(!texts.iter().any(|text| text.contains(word)), "{word} in {texts:?}");
+            }
+        }
+        let limit = Blocked::KeyLeases { max: 2 }.queue_sentence(Some("a (b)"));
+        assert_eq!(limit, "earlier jobs of the tenant a (b) take up its concurrency limit (2)");
+        let paused = ReasonCount { count: 1, reason: Blocked::Paused };
+        assert_eq!(
+            queue_count_text(&paused, "GROUP|a"),
+            "1 waits: the queue is paused [paused]. \
+             Resume it with `waybill queue resume 'GROUP|a'`."
+        );
+    }
 
     #[test]
     fn generated_docs_list_the_reasons() {

@@ -6,6 +6,7 @@
 mod backlog;
 mod explanation;
 mod members;
+mod queue_words;
 mod reasons;
 mod row;
 mod waiting;

@@ -17,6 +17,12 @@ pub struct ReasonRow {
     pub needs_worker: bool,
     /// Completes "The group …" in a critical notice. Reasons of normal operation have none.
     pub alarm: Option<&'static str>,
+    /// The sentence in the words of job queues, if it differs. `TENANT` stands for the tenant.
+    pub queue_sentence: Option<&'static str>,
+    /// The advice for a job queue, if it differs. `QUEUE` stands for the queue's name.
+    pub queue_remedy: Option<&'static str>,
+    /// Completes "The job queue …", if that differs from [`Self::alarm`].
+    pub queue_alarm: Option<&'static str>,
 }
 
 /// A reason that only a newer peer knows, with the texts that it sent.
@@ -56,6 +62,9 @@ macro_rules! reasons {
             needs_worker: $needs_worker:literal,
             $(alarm: $alarm:literal,)?
             $(until: $until:ident,)?
+            $(queue_sentence: $queue_sentence:literal,)?
+            $(queue_remedy: $queue_remedy:literal,)?
+            $(queue_alarm: $queue_alarm:literal,)?
         }
     )*) => {
         use super::row::{ReasonRow, UnknownReason, WireReason};
@@ -86,6 +95,9 @@ macro_rules! reasons {
                 remedy: $remedy,
                 needs_worker: $needs_worker,
                 alarm: super::row::reasons!(@optional $($alarm)?),
+                queue_sentence: super::row::reasons!(@optional $($queue_sentence)?),
+                queue_remedy: super::row::reasons!(@optional $($queue_remedy)?),
+                queue_alarm: super::row::reasons!(@optional $($queue_alarm)?),
             }),*];
 
             /// Returns the name in JSON and in metrics.

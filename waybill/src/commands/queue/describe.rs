@@ -17,7 +17,7 @@ use super::{NameArgs, find, missing, setting_rows};
 use crate::broker::{Broker, body};
 use crate::commands::group::WorkLimit;
 use crate::failure::Failure;
-use crate::monitor::{Member, Members, count_text, request};
+use crate::monitor::{Member, Members, queue_count_text, request};
 use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
@@ -56,26 +56,12 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
         output::print(format, &description, |_| {
             let mut blocks = vec![counts(queue)];
             blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-            blocks.extend(reasons.iter().map(|jobs| in_queue_commands(count_text(jobs, name))));
+            blocks.extend(reasons.iter().map(|jobs| queue_count_text(jobs, name)));
             blocks.extend([workers(&members, &backlog), settings(&queue.group, &members)]);
             blocks.join("\n\n")
         })?;
     }
     if is_whole { Ok(()) } else { results.outcome }
-}
-
-/// Rewrites a remedy, which names the commands for a consumer group.
-fn in_queue_commands(text: String) -> String {
-    const COMMANDS: [(&str, &str); 7] = [
-        ("`waybill group ", "`waybill queue "),
-        ("`waybill message retry`", "`waybill job retry`"),
-        ("group's `--retry-delays`", "queue's `--retry-delay`"),
-        (" --max-leases N", " --concurrency-limit N"),
-        (" --max-rate N", " --rate-limit N"),
-        (" --max-key-leases N", " --tenant-concurrency-limit N"),
-        (" --max-key-rate N", " --tenant-rate-limit N"),
-    ];
-    COMMANDS.iter().fold(text, |text, (of_group, of_queue)| text.replace(of_group, of_queue))
 }
 
 /// Returns one broker's counts, workers and waiting jobs.
