@@ -5,36 +5,37 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use waybill_admin::jobs::{self, Brokers, Counted, Jobs, JobsError, Listed, Unavailable};
+use tokio::time::Instant;
+use waybill_admin::jobs::{self, Brokers, Counted, Jobs, JobsError, Listed, Tallied, Unavailable};
+use waybill_admin::queues;
 use waybill_admin::schedules::{self, ScheduleError};
 use waybill_ops::access::Operation;
+use waybill_protocol::group_settings::FAIRNESS_KEY;
+use waybill_protocol::internal::job_queue::Parts;
 use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::internal::schedules::{ScheduleAnswer, ScheduleRequest};
+use waybill_protocol::internal::tallies::Grouping;
 use waybill_protocol::job::{JobList, JobRecord, JobState};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::inspect::COST_MICROS;
 
 use super::access::Right;
+use super::job_search::JobSearch;
 use super::problem::Problem;
-use super::visit::Visit;
+use super::visit::{Answers, Visit, decode};
 use super::widgets::ROWS;
 use crate::broker::body;
 
-/// Returns the filter for the search in the parameters `by` and `q`.
-pub(super) fn filter(visit: &Visit, topic: &str, state: JobState) -> Result<JobFilter, Problem> {
+/// Returns the filter for a search of the viewer in a topic.
+pub(super) fn filter(
+    visit: &Visit,
+    topic: &str,
+    search: &JobSearch,
+    state: Option<JobState>,
+) -> JobFilter {
     let reader = visit.viewer.reader(topic).map(|reader| reader.encode());
-    let mut filter = JobFilter { state: Some(state), reader, ..JobFilter::default() };
-    let condition = match visit.get("by") {
-        "" | "id" => &mut filter.selection.id,
-        "key" => &mut filter.selection.key,
-        "tag" => &mut filter.selection.tags,
-        "tenant" => &mut filter.selection.tenant,
-        "error" => &mut filter.error,
-        _other => return Err(Problem::invalid("Search by id, key, tag, tenant or error.")),
-    };
-    *condition = Some(visit.get("q").to_owned()).filter(|text| !text.is_empty());
-    Ok(filter)
+    JobFilter { reader, ..search.filter(state) }
 }
 
 /// The jobs of a group on a topic.
@@ -72,16 +73,82 @@ impl<'a> JobSource<'a> {
         (!self.has_older_broker()).then_some(counted)
     }
 
-    /// Returns the page that the request's search and cursor select.
-    pub(super) async fn page(&self, state: JobState) -> Result<Listed, Problem> {
-        let filter = filter(self.visit, self.topic, state)?;
+    /// Counts the jobs that a search finds. Returns `None` if some broker cannot.
+    pub(super) async fn matches(&self, search: &JobSearch) -> Option<Counted> {
+        if search.is_empty() {
+            return self.counts().await;
+        }
+        // A broker that is too old for this count may still list the jobs.
+        let source = Self::new(self.visit, self.group, self.topic);
+        let counted = source.timed_tally(search, None, None, 0).await.ok()?.counted;
+        source.report(&counted.unavailable);
+        if source.has_older_broker() { None } else { Some(counted) }
+    }
+
+    /// Counts the jobs that a search finds in up to `max` groups, and names the missing brokers.
+    pub(super) async fn tally(
+        &self,
+        search: &JobSearch,
+        state: Option<JobState>,
+        grouping: Grouping,
+        max: usize,
+    ) -> Result<Tallied, Problem> {
+        let tallied = match self.timed_tally(search, state, Some(grouping), max).await {
+            Err(_) if self.has_older_broker() => return Err(too_old()),
+            tallied => tallied?,
+        };
+        report_gaps(self.visit, &tallied.counted.unavailable);
+        Ok(tallied)
+    }
+
+    async fn timed_tally(
+        &self,
+        search: &JobSearch,
+        state: Option<JobState>,
+        grouping: Option<Grouping>,
+        max: usize,
+    ) -> Result<Tallied, JobsError> {
+        let filter = filter(self.visit, self.topic, search, state);
+        let began = Instant::now();
+        let tallied = self.jobs().tally(&filter, grouping, max).await;
+        *self.visit.counting.lock() += began.elapsed();
+        let needs_tenants = filter.selection.tenant.is_some() || grouping == Some(Grouping::Tenant);
+        // Brokers reject a question about the tenants of an ordered queue, which must not spoil a
+        // search of all queues.
+        if needs_tenants
+            && matches!(tallied, Err(JobsError::Broker(_)))
+            && self.lacks_tenants().await
+        {
+            return Ok(Tallied::default());
+        }
+        tallied
+    }
+
+    async fn lacks_tenants(&self) -> bool {
+        if !self.visit.is_queue(self.group, self.topic) {
+            return false;
+        }
+        let request = queues::find(self.topic).command();
+        let answers = self.visit.call_all(&|_| request.clone()).await;
+        let found: Answers<Parts> = answers.and_then(decode).unwrap_or_default();
+        let mut groups = found.iter().filter_map(|(_, parts)| parts.group.as_ref());
+        groups.any(|group| !group.attributes.contains_key(FAIRNESS_KEY.key))
+    }
+
+    /// Returns the page that a search and the request's cursor select.
+    pub(super) async fn page(
+        &self,
+        search: &JobSearch,
+        state: JobState,
+    ) -> Result<Listed, Problem> {
+        let filter = filter(self.visit, self.topic, search, Some(state));
         let cursor = Some(self.visit.get("after")).filter(|text| !text.is_empty());
         let mut page = match self.jobs().list(&filter, ROWS, cursor).await {
             Err(_) if self.has_older_broker() => Listed::default(),
             listed => listed?,
         };
         self.report(&page.unavailable);
-        let is_plain = cursor.is_none() && self.visit.get("q").is_empty();
+        let is_plain = cursor.is_none() && search.is_empty();
         let older = if is_plain { self.older.lock().clone() } else { BTreeSet::new() };
         for address in older {
             let request = jobs::list(self.group, Some(self.topic), state, ROWS).command();
@@ -112,14 +179,25 @@ impl<'a> JobSource<'a> {
         })
     }
 
+    /// Names the brokers that are missing for another reason than their age.
     fn report(&self, unavailable: &[Unavailable]) {
-        let mut gaps = self.visit.gaps.lock();
-        for part in unavailable {
-            if !self.older.lock().contains(&part.broker) && !gaps.contains(&part.message) {
-                gaps.insert(part.to_string());
-            }
+        let older = self.older.lock();
+        report_gaps(self.visit, unavailable.iter().filter(|part| !older.contains(&part.broker)));
+    }
+}
+
+/// Adds brokers to those that the page names as left out.
+pub(super) fn report_gaps<'a>(visit: &Visit, parts: impl IntoIterator<Item = &'a Unavailable>) {
+    let mut gaps = visit.gaps.lock();
+    for part in parts {
+        if !gaps.contains(&part.message) {
+            gaps.insert(part.to_string());
         }
     }
+}
+
+pub(super) fn too_old() -> Problem {
+    Problem::new(http::StatusCode::CONFLICT, "The brokers are too old for this page. Upgrade them.")
 }
 
 impl Brokers for JobSource<'_> {

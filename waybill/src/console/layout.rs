@@ -11,8 +11,16 @@ use super::widgets::time;
 use crate::monitor::{counted, pace, span};
 
 const REFRESH: Duration = Duration::from_secs(2);
-const SECTIONS: [(&str, &str); 6] = [
+/// A page that counts jobs waits this many times as long as its counts took, up to the limit.
+const COUNTING_PAUSE_FACTOR: u32 = 20;
+const COUNTING_PAUSE_MAX: Duration = Duration::from_secs(60);
+const JOB_SECTIONS: [(&str, &str); 4] = [
     ("/queues", "Queues"),
+    ("/jobs", "Jobs"),
+    ("/failures", "Failures"),
+    ("/schedules", "Schedules"),
+];
+const MESSAGE_SECTIONS: [(&str, &str); 5] = [
     ("/overview", "Overview"),
     ("/topics", "Topics"),
     ("/groups", "Groups"),
@@ -51,7 +59,7 @@ impl From<Problem> for Page {
 }
 
 pub(super) fn render(visit: &Visit, page: Page) -> String {
-    let refresh = page.live.then(|| pace(REFRESH, *visit.cost.lock()).as_millis());
+    let refresh = if page.live { Some(refresh_interval(visit).as_millis()) } else { None };
     let document = html! {
         (DOCTYPE)
         html lang="en" {
@@ -83,26 +91,64 @@ pub(super) fn render(visit: &Visit, page: Page) -> String {
     visit.base.relocate(document.into_string())
 }
 
-fn navigation(visit: &Visit) -> Markup {
-    let section =
-        |path: &str| path.split('/').nth(1).map(|name| name.trim_end_matches('s').to_owned());
-    let has_queues = visit.has_queues();
-    let shown = match visit.path.as_str() {
-        "/" if has_queues => "/queues",
+fn refresh_interval(visit: &Visit) -> Duration {
+    let counting = visit.counting.lock().saturating_mul(COUNTING_PAUSE_FACTOR);
+    pace(REFRESH, *visit.cost.lock()).max(counting.min(COUNTING_PAUSE_MAX))
+}
+
+/// Returns the path of the section that the page belongs to, if any.
+fn section(visit: &Visit) -> Option<&'static str> {
+    let is_of_queue = visit.sees_queue(visit.get("topic")) && !visit.has("stored");
+    let path = match visit.path.as_str() {
+        "/" if visit.has_queues() => "/queues",
         "/" => "/overview",
-        "/job" | "/message" if visit.sees_queue(visit.get("topic")) => "/queues",
+        "/job" | "/message" if is_of_queue || visit.has("queue") => "/jobs",
+        "/job" => "/messages",
+        "/failures" | "/schedules" | "/schedule/edit" | "/functions" | "/tenants"
+            if !visit.get("queue").is_empty() =>
+        {
+            "/queues"
+        }
         path => path,
     };
+    let noun =
+        |path: &str| path.split('/').nth(1).map(|name| name.trim_end_matches('s').to_owned());
+    let mut sections = JOB_SECTIONS.into_iter().chain(MESSAGE_SECTIONS).map(|(path, _)| path);
+    sections.find(|section| noun(section) == noun(path))
+}
+
+/// Returns whether the pages about topics and groups are only in the footer.
+fn hides_messages(visit: &Visit) -> bool {
+    let current = section(visit);
+    visit.has_only_queues() && MESSAGE_SECTIONS.iter().all(|(path, _)| Some(*path) != current)
+}
+
+fn navigation(visit: &Visit) -> Markup {
+    let has_queues = visit.has_queues();
+    let mut sections = Vec::new();
+    if has_queues {
+        sections.extend(JOB_SECTIONS);
+    }
+    if !hides_messages(visit) {
+        sections.extend(MESSAGE_SECTIONS);
+    }
+    let shown = section(visit);
     html! {
         header {
             a.brand href="/" { img src="/icon.svg" alt="" width="24" height="24"; "Waybill" }
             nav aria-label="Sections" {
-                @for (path, name) in SECTIONS.into_iter().skip(usize::from(!has_queues)) {
-                    @let current = (section(path) == section(shown)).then_some("page");
+                @for (path, name) in sections {
+                    @let current = if shown == Some(path) { Some("page") } else { None };
                     a href=(path) aria-current=[current] { (name) }
                 }
             }
             div.session {
+                @if has_queues {
+                    form action="/jobs" role="search" {
+                        input name="text" aria-label="Find a job" spellcheck="false"
+                            placeholder="Id, key, tenant, function or error";
+                    }
+                }
                 @if let Some(name) = visit.viewer.name() { span.muted { (name) } }
                 button #live hidden title="Pause or resume updates" aria-live="polite" {}
             }
@@ -120,6 +166,12 @@ fn footer(visit: &Visit) -> Markup {
                 (counted(visit.snapshot.brokers.len() as u64, "broker")) ", sampled at "
                 (time(visit.snapshot.at)) ". Times are UTC. Plots cover the last "
                 (span(covered.as_millis() as i64)) "; a gap means no data."
+            }
+            @if hides_messages(visit) {
+                p.links {
+                    "Underneath the queues:"
+                    @for (path, name) in MESSAGE_SECTIONS { " " a href=(path) { (name) } }
+                }
             }
         }
     }

@@ -5,12 +5,16 @@
 
 mod access;
 mod actions;
+mod arguments;
 mod base_path;
+mod functions;
+mod job_search;
 mod job_source;
 mod layout;
 mod pages;
 mod plot;
 mod problem;
+mod queue_set;
 mod server;
 mod visit;
 mod widgets;
@@ -20,6 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -33,6 +38,8 @@ use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal::shutdown_requested;
 
 pub(crate) use self::base_path::BasePath;
+use self::functions::FunctionSampler;
+use self::functions::history::FunctionHistory;
 use crate::address::reachable;
 use crate::failure::Failure;
 use crate::monitor::{Brokers, Cluster, FIRST_INTERVAL, Monitor, pace};
@@ -116,6 +123,8 @@ pub(crate) struct Options {
 /// The state that all requests share.
 struct State {
     monitor: Monitor,
+    functions: Mutex<FunctionHistory>,
+    arguments: arguments::ArgumentCache,
     base_path: BasePath,
     /// Requests an early sample, after an action.
     resample: Notify,
@@ -161,6 +170,8 @@ impl Console {
         let listener = listener.map_err(failed)?;
         let state = Arc::new(State {
             monitor: Monitor::new(cluster),
+            functions: Mutex::default(),
+            arguments: arguments::ArgumentCache::default(),
             base_path: options.base_path,
             resample: Notify::new(),
             users,
@@ -192,11 +203,14 @@ impl Console {
 }
 
 async fn sample(state: Arc<State>) {
+    let mut functions = FunctionSampler::default();
     state.monitor.sample().await;
+    functions.sample(&state).await;
     loop {
         // Rates need some time between samples, however many actions there are.
         sleep(FIRST_INTERVAL).await;
         let pause = pace(SAMPLE_INTERVAL, state.monitor.sample().await) - FIRST_INTERVAL;
+        functions.sample(&state).await;
         let _elapsed = timeout(pause, state.resample.notified()).await;
     }
 }

@@ -151,6 +151,13 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
         "/" | "/overview" => pages::overview::show(visit),
         "/queues" => pages::queues::show(visit).await,
         "/queue" => pages::queue::show(visit).await?,
+        "/jobs" if !visit.get("text").is_empty() => {
+            return Ok(redirect(visit, &pages::find::guess(visit).await?));
+        }
+        "/jobs" => pages::find::show(visit).await?,
+        "/failures" => pages::failures::show(visit).await?,
+        "/functions" => pages::functions::show(visit).await?,
+        "/tenants" => pages::tenants::show(visit).await?,
         "/schedules" => pages::schedules::show(visit).await?,
         "/schedule/edit" => pages::schedules::edit(visit).await?,
         "/topics" => pages::lists::topics(visit).await?,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::Uri;
 use parking_lot::Mutex;
+use waybill_protocol::job::results;
 use waybill_protocol::remoting::inspect::View;
 use waybill_protocol::remoting::{Command, JsonBody};
 
@@ -15,6 +16,7 @@ use super::access::Viewer;
 use super::problem::Problem;
 use super::{BasePath, State};
 use crate::broker::{Broker, body};
+use crate::commands::topic::is_system;
 use crate::failure::Failure;
 use crate::monitor::{Snapshot, request};
 use crate::timestamp;
@@ -32,6 +34,8 @@ pub(super) struct Visit {
     parameters: Vec<(String, String)>,
     /// The CPU time that the page has cost a broker so far.
     pub(super) cost: Mutex<Duration>,
+    /// The time that the page has waited for counts, whose cost the brokers do not report.
+    pub(super) counting: Mutex<Duration>,
     /// The errors of brokers whose part of the page is missing.
     pub(super) gaps: Mutex<BTreeSet<String>>,
 }
@@ -47,6 +51,7 @@ impl Visit {
             base,
             parameters: form_urlencoded::parse(query).into_owned().collect(),
             cost: Mutex::default(),
+            counting: Mutex::default(),
             gaps: Mutex::default(),
         }
     }
@@ -118,8 +123,39 @@ impl Visit {
             && self.viewer.reads_topic(name)
     }
 
+    /// Returns whether the viewer sees the jobs of this group on this topic as a job queue.
+    pub(super) fn is_queue(&self, group: &str, topic: &str) -> bool {
+        group == topic && self.sees_queue(group)
+    }
+
+    /// Returns the job queues that the viewer may see, by name.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &str> {
+        self.snapshot.job_queues.iter().map(String::as_str).filter(|name| self.sees_queue(name))
+    }
+
     pub(super) fn has_queues(&self) -> bool {
-        self.snapshot.job_queues.iter().any(|name| self.sees_queue(name))
+        self.queues().next().is_some()
+    }
+
+    /// Returns whether the viewer sees job queues, and no topic or group beside them.
+    pub(super) fn has_only_queues(&self) -> bool {
+        let is_queue = |name: &String| self.snapshot.job_queues.contains(name);
+        let is_plain_group = |name: &String| !is_queue(name) && self.viewer.sees_group(name);
+        let is_plain_topic = |name: &String| {
+            let is_own = is_queue(name) || is_system(name) || name.contains(results::PREFIX);
+            !is_own && self.viewer.sees_topic(name)
+        };
+        self.has_queues()
+            && !self.snapshot.groups.iter().any(is_plain_group)
+            && !self.snapshot.topics.iter().any(is_plain_topic)
+    }
+
+    /// Reports a job queue that the latest sample lacks.
+    pub(super) fn missing_queue(&self, name: &str) -> Problem {
+        if self.snapshot.is_complete() {
+            return Problem::not_found(format!("There is no job queue {name}."));
+        }
+        Problem::unavailable(format!("The brokers that answer have no job queue {name}."))
     }
 
     /// Returns the address of a group's jobs. Topic and state may be empty.

@@ -1,6 +1,7 @@
 //! Pieces that several pages share.
 
 use maud::{Markup, html};
+use waybill_ops::clock;
 use waybill_protocol::names::dlq_topic;
 
 use super::plot::spark;
@@ -124,8 +125,14 @@ fn notice(visit: &Visit, notice: &Notice) -> Markup {
     let leases = |order| link("/leases", &[("group", group), ("topic", topic), ("order", order)]);
     let nearest = notice.nearest_topic.as_deref().filter(|name| visit.viewer.sees_topic(name));
     let nearest = nearest_text(nearest);
+    let (title, reason) = notice.texts();
+    let is_queue = visit.is_queue(group, if topic.is_empty() { group } else { topic });
     let remedy = match notice.remedy {
         Remedy::None => None,
+        Remedy::Leases if is_queue => Some(("See jobs", visit.jobs_address(group, "", "running"))),
+        Remedy::FailingLeases | Remedy::DeadLetters if is_queue => {
+            Some(("See failures", link("/failures", &[("queue", group)])))
+        }
         Remedy::Group if matches!(visit.path.as_str(), "/group" | "/queue") => None,
         Remedy::Group if visit.sees_queue(group) => {
             Some(("Open queue", visit.jobs_address(group, "", "")))
@@ -143,7 +150,7 @@ fn notice(visit: &Visit, notice: &Notice) -> Markup {
                 Severity::Critical => span.badge.bad { "Critical" },
                 Severity::Warning => span.badge.warn { "Warning" },
             }
-            p { strong { (notice.title) } " " span.muted { (notice.reason) (nearest) } }
+            p { strong { (title) } " " span.muted { (reason) (nearest) } }
             @if let Some((label, target)) = remedy { a href=(target) { (label) } }
         }
     }
@@ -155,6 +162,26 @@ pub(super) fn topic_link(topic: &str) -> Markup {
 
 pub(super) fn group_link(group: &str) -> Markup {
     html! { a href=(link("/group", &[("group", group)])) { (group) } }
+}
+
+pub(super) fn queue_link(queue: &str) -> Markup {
+    html! { a href=(link("/queue", &[("queue", queue)])) { (queue) } }
+}
+
+/// Returns the address of a job in a job queue, at whichever broker it is.
+pub(super) fn job_address(queue: &str, id: &str) -> String {
+    link("/job", &[("queue", queue), ("id", id)])
+}
+
+/// Renders a name that a user has chosen, cut to the width of a cell. An empty one is a dash.
+pub(super) fn name_link(name: &str, address: &str) -> Markup {
+    html! {
+        @if name.is_empty() {
+            span.muted { "–" }
+        } @else {
+            a.clip.short href=(address) title=(printable(name)) { (printable(name)) }
+        }
+    }
 }
 
 pub(super) fn client_link(client: &str) -> Markup {
@@ -249,4 +276,19 @@ pub(super) fn time(ms: i64) -> Markup {
     let exact = timestamp::text(ms);
     let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short) } }
+}
+
+/// Renders a time as its distance from now.
+pub(super) fn relative(at: Option<i64>) -> Markup {
+    html! {
+        @if let Some(at) = at {
+            @let ahead = at.saturating_sub(clock::now_ms());
+            time datetime=(timestamp::text(at)) title=(timestamp::text(at)) {
+                @if ahead > 0 { "in " (span(ahead)) }
+                @else { (span(ahead.saturating_neg())) " ago" }
+            }
+        } @else {
+            "–"
+        }
+    }
 }

@@ -67,8 +67,10 @@ impl Broker {
         request: Command,
     ) -> Result<(Option<Command>, Duration), Failure> {
         // An older broker has the views, but no record of jobs.
-        let is_about_jobs =
-            matches!(request.code, own::JOB_STATUS | own::LIST_JOBS | own::READ_OUTPUT);
+        let is_about_jobs = matches!(
+            request.code,
+            own::JOB_STATUS | own::JOB_STATUSES | own::LIST_JOBS | own::READ_OUTPUT
+        );
         let answer = self.call(request).await?;
         let micros = answer.ext.get(COST_MICROS).and_then(|micros| micros.parse().ok());
         let cost = Duration::from_micros(micros.unwrap_or(0));

@@ -12,11 +12,13 @@ use super::{Plan, count};
 use crate::broker::Broker;
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
+use crate::console::job_search::JobSearch;
 use crate::console::job_source::{JobSource, filter};
 use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::console::widgets::ROWS;
 use crate::monitor::counted;
+use crate::timestamp;
 
 /// Returns the actions that apply to jobs in a state.
 pub(in crate::console) fn offered(state: JobState) -> &'static [JobAction] {
@@ -83,8 +85,9 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
         plan.warnings.insert(0, format!("{} cannot be redriven.", counted(refused, "job")));
     }
     let jobs = counted(jobs, "job") + if is_partial { " or more" } else { "" };
-    plan.effects.push(format!("{jobs} of {group} {}", effect(action, state)));
-    if !visit.has("job") {
+    let effect = effect(action, state, visit.is_queue(&group, &topic));
+    plan.effects.push(format!("{jobs} of {group} {effect}"));
+    if !visit.has("job") && !JobSearch::of(visit)?.narrows_a_name() {
         plan.effects.push("Jobs that join the list before you confirm are included.".to_owned());
     }
     Ok(Plan { title: label(action, Some(&jobs)), ..plan })
@@ -98,7 +101,11 @@ async fn selections(
     state: JobState,
 ) -> Result<Vec<(Arc<Broker>, JobFilter)>, Problem> {
     if !visit.has("job") {
-        let filter = filter(visit, topic, state)?;
+        let search = JobSearch::of(visit)?;
+        if search.narrows_a_name() {
+            return found_jobs(visit, &JobSource::new(visit, group, topic), &search, state).await;
+        }
+        let filter = filter(visit, topic, &search, Some(state));
         let brokers = count(visit, Some(group), Some(topic)).await?;
         return Ok(brokers.into_iter().map(|(broker, _)| (broker, filter.clone())).collect());
     }
@@ -108,11 +115,37 @@ async fn selections(
         let named = job.split_once(',').filter(|(_, id)| !id.is_empty() && ticked.len() <= ROWS);
         let (address, id) = named
             .ok_or_else(|| Problem::invalid(format!("Tick 1 to {ROWS} jobs that have an id.")))?;
-        let mut filter = JobFilter { state: Some(state), ..JobFilter::default() };
-        filter.selection.id = Some(id.to_owned());
-        selections.push((visit.broker(address)?, filter));
+        selections.push((visit.broker(address)?, one_job(id, state)));
     }
     Ok(selections)
+}
+
+/// Returns a filter for each job that a search finds, since no command takes that search.
+async fn found_jobs(
+    visit: &Visit,
+    source: &JobSource<'_>,
+    search: &JobSearch,
+    state: JobState,
+) -> Result<Vec<(Arc<Broker>, JobFilter)>, Problem> {
+    let page = source.page(search, state).await?;
+    let mut found = BTreeSet::new();
+    for (address, job) in &page.jobs {
+        found.insert((address, &job.status.message_id));
+    }
+    if page.next.is_some() || found.iter().any(|(_, id)| id.is_empty()) {
+        return Err(Problem::invalid("Search by the key or the id alone, or tick the jobs."));
+    }
+    let mut selections = Vec::new();
+    for (address, id) in found {
+        selections.push((visit.broker(address)?, one_job(id, state)));
+    }
+    Ok(selections)
+}
+
+fn one_job(id: &str, state: JobState) -> JobFilter {
+    let mut filter = JobFilter { state: Some(state), ..JobFilter::default() };
+    filter.selection.id = Some(id.to_owned());
+    filter
 }
 
 fn arguments(action: JobAction, source: &JobSource<'_>, filter: JobFilter) -> CommandLine {
@@ -125,10 +158,14 @@ fn arguments(action: JobAction, source: &JobSource<'_>, filter: JobFilter) -> Co
         .option("tag", filter.selection.tags.unwrap_or_default())
         .option("tenant", filter.selection.tenant.unwrap_or_default())
         .option("error", filter.error.unwrap_or_default())
+        .option("cause", filter.cause.unwrap_or_default())
+        .option("since", filter.since_ms.map(timestamp::text).unwrap_or_default())
+        .option("until", filter.until_ms.map(timestamp::text).unwrap_or_default())
 }
 
-fn effect(action: JobAction, state: JobState) -> &'static str {
+fn effect(action: JobAction, state: JobState, is_queue: bool) -> &'static str {
     match (action, state) {
+        (JobAction::Run, _) if is_queue => "will be due at once.",
         (JobAction::Retry, _) => "can begin at once, without gaining or losing an attempt.",
         (JobAction::Run, _) => {
             "will be due at once, also for any other group that reads the topic."

@@ -183,7 +183,9 @@ for (const type of ["pointerdown", "pointerup", "pointercancel", "contextmenu"])
   addEventListener(type, () => (pressed = type === "pointerdown"));
 }
 addEventListener("keydown", (event) => {
-  const search = main.querySelector("[role=search] input");
+  const search =
+    main.querySelector("[role=search] input:not([type=hidden])") ??
+    document.querySelector("[role=search] input");
   if (event.key === "Escape") document.activeElement.blur();
   if (event.key === "/" && search && !event.target.matches("input, select, textarea")) {
     event.preventDefault();

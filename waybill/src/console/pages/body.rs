@@ -50,11 +50,7 @@ pub(in crate::console) async fn fetch(visit: &Visit) -> Result<Body, Problem> {
     let mut payload = visit.call(&broker, views::payload(&query)).await?.ok_or_else(missing)?.body;
     let message = StoredMessage::decode(&mut payload)
         .map_err(|error| Problem::unavailable(error.to_string()))?;
-    Ok(match (message.sys_flag & sys_flag::COMPRESSED != 0).then(|| decompress(&message.body)) {
-        None => Body { bytes: message.body, note: "" },
-        Some(Some(bytes)) => Body { bytes, note: ", decompressed" },
-        Some(None) => Body { bytes: message.body, note: ", damaged or too large to decompress" },
-    })
+    Ok(Body::of(message))
 }
 
 fn decompress(body: &[u8]) -> Option<Bytes> {
@@ -69,7 +65,23 @@ fn decompress(body: &[u8]) -> Option<Bytes> {
 }
 
 impl Body {
+    pub(super) fn of(message: StoredMessage) -> Self {
+        if message.sys_flag & sys_flag::COMPRESSED == 0 {
+            return Self { bytes: message.body, note: "" };
+        }
+        match decompress(&message.body) {
+            Some(bytes) => Self { bytes, note: ", decompressed" },
+            None => Self { bytes: message.body, note: ", damaged or too large to decompress" },
+        }
+    }
+
+    /// Renders the body of the message in the page's address.
     pub(super) fn render(&self, visit: &Visit) -> Markup {
+        let location = ["broker", "topic", "position"].map(|name| (name, visit.get(name)));
+        self.card(visit, "Body", &link("/message/body", &location))
+    }
+
+    pub(super) fn card(&self, visit: &Visit, title: &str, download: &str) -> Markup {
         let is_json = serde_json::from_slice::<IgnoredAny>(&self.bytes).is_ok();
         let format = match visit.get("as") {
             chosen @ ("text" | "bytes") => chosen,
@@ -94,10 +106,6 @@ impl Body {
                 }
             }
         };
-        let download = link(
-            "/message/body",
-            &["broker", "topic", "position"].map(|name| (name, visit.get(name))),
-        );
         let content = html! {
             pre.scroll.body.(format) tabindex="0" { code { (text) } }
             p.note {
@@ -106,7 +114,7 @@ impl Body {
                 a href=(download) { "Download" }
             }
         };
-        card("Body", tabs, content)
+        card(title, tabs, content)
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) fn bypassed(parts: &Answers<GroupDetail>) -> Markup {
 }
 
 /// Returns a reason for each key: of all topics and brokers, that of the job nearest to its start.
-fn reasons<'a>(
+pub(super) fn reasons<'a>(
     visit: &Visit,
     parts: &'a Answers<GroupDetail>,
     explanations: &[Explanation],

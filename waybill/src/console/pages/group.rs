@@ -28,7 +28,7 @@ pub(super) struct GroupView {
     pub(super) parts: Answers<GroupDetail>,
     pub(super) backlog: Backlog,
     pub(super) members: Members,
-    explanations: Vec<Explanation>,
+    pub(super) explanations: Vec<Explanation>,
 }
 
 impl GroupView {

@@ -30,14 +30,20 @@ const RESULT_CHARS_MAX: usize = 2_000;
 pub(in crate::console) enum Location {
     /// The address of its message's page.
     Message(String),
-    /// A result or dead letter can outlive the message.
+    /// A job queue's job has its own page, and a result or dead letter can outlive its message.
     Alone(Page),
 }
 
 /// Finds a job by its id.
 pub(in crate::console) async fn locate(visit: &Visit) -> Result<Location, Problem> {
-    let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
     let id: String = visit.required("id")?;
+    let is_of_queue = visit.has("queue");
+    let group: String = visit.required(if is_of_queue { "queue" } else { "group" })?;
+    let topic: String = visit.required(if is_of_queue { "queue" } else { "topic" })?;
+    if is_of_queue || visit.is_queue(&group, &topic) {
+        let page = super::queue_job::show(visit, &group, &id).await?;
+        return page.map(Location::Alone).ok_or_else(|| visit.missing("job", &printable(&id)));
+    }
     visit.viewer.require(&Right::see_group(&group))?;
     visit.viewer.require(&Right::read_topic(&topic))?;
     let broker = visit.broker(visit.get("broker"))?;
@@ -103,7 +109,7 @@ fn card_of(visit: &Visit, broker: &str, group: &str, record: &JobRecord) -> Mark
         }
         dl.facts {
             dt { "State" }
-            dd { @if record.snoozed { span.badge { "Snoozed" } } @else { (badge(job.state)) } }
+            dd { (state_badge(record)) }
             @if let Some(tag) = &record.tag { dt { "Tag" } dd { (printable(tag)) } }
             @if let Some(cause) = &record.cause { dt { "Cause" } dd { (printable(cause)) } }
             @if job.attempts > 0 { dt { "Attempts" } dd { (job.attempts) } }
@@ -132,7 +138,7 @@ fn card_of(visit: &Visit, broker: &str, group: &str, record: &JobRecord) -> Mark
     card(&format!("Job of {group}"), buttons(visit, broker, group, job), facts)
 }
 
-fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
+pub(super) fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
     let address = link("/messages", &[("topic", &results::topic(group)), ("key", &job.message_id)]);
     html! {
         @if let Ok(text) = std::str::from_utf8(bytes) {
@@ -142,7 +148,7 @@ fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
     }
 }
 
-fn lines(text: &str) -> Markup {
+pub(super) fn lines(text: &str) -> Markup {
     html! { pre.scroll { (readable::output(&readable::json(text))) } }
 }
 
@@ -188,6 +194,15 @@ pub(super) fn duration(ms: i64) -> String {
 
 pub(super) fn badge(state: JobState) -> Markup {
     html! { span.badge.(tone(state)) { (label(state)) } }
+}
+
+/// Like [`badge`], but tells a snooze from a retry.
+pub(super) fn state_badge(job: &JobRecord) -> Markup {
+    if job.snoozed {
+        html! { span.badge { "Snoozed" } }
+    } else {
+        badge(job.status.state)
+    }
 }
 
 /// Returns the class that colours a state.

@@ -44,6 +44,14 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let query = Explanation::request(request(&query));
     let answer = visit.call(&broker, query).await?.ok_or_else(missing)?;
     let mut history: MessageHistory = crate::broker::body(&answer)?;
+    let MessageDescription { topic, message_id, .. } = &history.message.description;
+    if visit.sees_queue(topic)
+        && !visit.has("stored")
+        && !message_id.is_empty()
+        && let Some(page) = super::queue_job::show(visit, topic, message_id).await?
+    {
+        return Ok(page);
+    }
     withhold_described(&mut history.message.description, |topic| visit.viewer.reads_topic(topic));
     let explanation = Explanation::of(&answer).unwrap_or_default();
     let body = body::fetch(visit).await?;
@@ -59,11 +67,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         span.mono { (id(message)) } " in " (super::job::origin(visit, &message.topic))
         " on " (broker.address)
     };
-    // The tag of a job names its function.
-    let function =
-        message.properties.get(properties::TAGS).map(|it| format!("Job {}", printable(it)));
     let title = match message.state.as_str() {
-        _ if visit.sees_queue(&message.topic) => function.as_deref().unwrap_or("Job"),
         "Timing" => "Delayed message",
         "Half" => "Half message",
         _ if message.topic.starts_with(DLQ_PREFIX) => "Dead letter",

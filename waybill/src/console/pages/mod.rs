@@ -1,13 +1,18 @@
 //! The pages that only read.
 
 pub(super) mod body;
+mod children;
 pub(super) mod compose;
 mod dead_letters;
+pub(super) mod failures;
 mod fairness;
+pub(super) mod find;
+pub(super) mod functions;
 pub(super) mod group;
 pub(super) mod group_settings;
 pub(super) mod job;
 mod job_output;
+mod job_rows;
 mod jobs;
 pub(super) mod leases;
 pub(super) mod lists;
@@ -15,10 +20,12 @@ mod lite;
 pub(super) mod message;
 pub(super) mod overview;
 pub(super) mod queue;
+mod queue_job;
 pub(super) mod queues;
 pub(super) mod schedules;
 pub(super) mod search;
 mod sort;
+pub(super) mod tenants;
 mod timeline;
 pub(super) mod topic;
 mod waiting;

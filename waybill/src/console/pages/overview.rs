@@ -44,7 +44,7 @@ pub(in crate::console) fn show(visit: &Visit) -> Page {
     Page { title: "Overview".to_owned(), content, live: true, ..Page::default() }
 }
 
-fn brokers(visit: &Visit) -> Markup {
+pub(super) fn brokers(visit: &Visit) -> Markup {
     let rows = html! {
         @for broker in &visit.snapshot.brokers {
             tr {

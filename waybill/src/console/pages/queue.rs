@@ -1,14 +1,19 @@
 //! One job queue: its jobs, workers and settings.
 
 use maud::{Markup, html};
+use waybill_admin::jobs::Counted;
 use waybill_admin::queues;
 use waybill_protocol::internal::job_queue::{PULL_WARNING, is_queue_group};
+use waybill_protocol::internal::jobs::JobCounts;
+use waybill_protocol::job::JobState;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::group::GroupView;
-use super::job::capitalized;
+use super::job::{capitalized, label};
 use crate::commands::group::WorkLimit;
 use crate::commands::queue::setting_rows;
 use crate::console::access::Right;
+use crate::console::job_search::JobSearch;
 use crate::console::layout::Page;
 use crate::console::plot::tile;
 use crate::console::problem::Problem;
@@ -16,6 +21,13 @@ use crate::console::visit::{Visit, link};
 use crate::console::widgets::{card, client_link, notices, table};
 use crate::monitor::{Metric, Remedy, Subject, counted, exact};
 
+const TABS: [(&str, &str); 5] = [
+    ("Jobs", "/queue"),
+    ("Failures", "/failures"),
+    ("Functions", "/functions"),
+    ("Tenants", "/tenants"),
+    ("Schedules", "/schedules"),
+];
 const PLOTS: [(Metric, &str); 3] =
     [(Metric::In, "Queued/s"), (Metric::Out, "Started/s"), (Metric::InFlight, "Running")];
 
@@ -23,11 +35,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let name: String = visit.required("queue")?;
     visit.viewer.require(&Right::read_topic(&name))?;
     let view = GroupView::fetch(visit, &name).await?;
-    let config = view
-        .parts
-        .iter()
-        .find_map(|(_, detail)| detail.config.as_ref().filter(|it| is_queue_group(&it.attributes)));
-    let config = config.ok_or_else(|| visit.missing("job queue", &name))?;
+    let config = config_of(visit, &view)?;
     let jobs = super::jobs::card_of(visit, &view, &[&name]).await?;
     // A tab has the failed jobs.
     let notices =
@@ -46,26 +54,69 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
-    let change = html! { "Change them with " code { "waybill queue update" } };
+    let change = html! {
+        "Underneath: its " a href=(link("/topic", &[("topic", &name)])) { "topic" }
+        " and its " a href=(link("/group", &[("group", &name)])) { "group" }
+    };
     let subject = Subject::Group(name.clone());
     let content = html! {
         (notices.unwrap_or_default())
         @if view.parts.iter().any(|(_, detail)| !detail.bypassed.is_empty()) {
             p { span.badge.warn { "Pulled" } " " (PULL_WARNING) }
         }
-        (super::schedules::tabs(&name, false))
+        (tabs(visit, &name))
+        (super::waiting::queue_card(&name, &view.backlog))
         (jobs)
         div.tiles { @for (metric, label) in PLOTS { (tile(visit, &subject, metric, label)) } }
         div.columns { div { (workers(&view)) } div { (card("Settings", change, settings)) } }
     };
     let subtitle = html! {
-        "Job queue on a " a href=(link("/topic", &[("topic", &name)])) { "topic" }
-        " and a " a href=(link("/group", &[("group", &name)])) { "group" }
-        ". Job timeout: " (WorkLimit::of(config).with_members(&view.members).duration())
+        "Job queue. Job timeout: " (WorkLimit::of(config).with_members(&view.members).duration())
         (view.paused_badge())
     };
     let buttons = view.pause_buttons(visit);
     Ok(Page { title: name, subtitle, buttons, content, live: true })
+}
+
+fn config_of<'a>(
+    visit: &Visit,
+    view: &'a GroupView,
+) -> Result<&'a SubscriptionGroupConfig, Problem> {
+    let mut configs = view.parts.iter().filter_map(|(_, detail)| detail.config.as_ref());
+    let config = configs.find(|config| is_queue_group(&config.attributes));
+    config.ok_or_else(|| visit.missing("job queue", &view.name))
+}
+
+/// Renders the links between the pages of one queue.
+pub(super) fn tabs(visit: &Visit, queue: &str) -> Markup {
+    html! {
+        nav.tabs.parts aria-label="Parts of the job queue" {
+            @for (label, path) in TABS {
+                @let current = if visit.path == path { Some("true") } else { None };
+                a href=(link(path, &[("queue", queue)])) aria-current=[current] { (label) }
+            }
+        }
+    }
+}
+
+/// Renders counts as cells. With a search, each links to its jobs.
+pub(super) fn count_cells(
+    queue: &str,
+    search: Option<&JobSearch>,
+    counts: &JobCounts,
+    states: &[JobState],
+) -> Markup {
+    let counted = Counted { counts: *counts, ..Counted::default() };
+    html! {
+        @for &state in states {
+            @let place = [("queue", queue), ("jobs", state.word())];
+            td data-label=(label(state)) {
+                a href=[search.map(|search| search.link("/queue", &place))] {
+                    (super::jobs::count(&counted, state))
+                }
+            }
+        }
+    }
 }
 
 fn workers(view: &GroupView) -> Markup {

@@ -8,7 +8,7 @@ use crate::console::job_source::JobSource;
 use crate::console::layout::Page;
 use crate::console::plot::spark;
 use crate::console::visit::Visit;
-use crate::console::widgets::{ROWS, field, notices, pager, table};
+use crate::console::widgets::{ROWS, card, field, notices, pager, table};
 use crate::monitor::{Metric, Remedy, Subject};
 
 /// A shorter list has no search field.
@@ -51,6 +51,10 @@ pub(in crate::console) async fn show(visit: &Visit) -> Page {
             (table(&headings, &[], html! { @for row in rows { (row) } }, empty))
         }
         (pager(visit, next))
+        // The overview has the brokers, but it steps back where there are only job queues.
+        @if visit.has_only_queues() {
+            (card("Brokers", Markup::default(), super::overview::brokers(visit)))
+        }
     };
     Page { title: "Job queues".to_owned(), content, live: true, ..Page::default() }
 }

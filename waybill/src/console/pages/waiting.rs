@@ -3,9 +3,10 @@
 use maud::{Markup, html};
 use waybill_protocol::blocked::{Backlog, Blocked, ReasonCount, Waiting};
 
-use crate::console::visit::Visit;
+use crate::commands::lease::table::printable;
+use crate::console::visit::{Visit, link};
 use crate::console::widgets::{ROWS, card, group_link, table, time, topic_link};
-use crate::monitor::{exact, remedy_text};
+use crate::monitor::{exact, queue_remedy_text, remedy_text};
 
 /// Returns nothing while no job has a reason to wait.
 pub(super) fn card_of(visit: &Visit, group: &str, backlog: &Backlog) -> Markup {
@@ -69,9 +70,47 @@ pub(super) fn sentence(reason: &Blocked) -> Markup {
     html! { (reason) " " span.mono.muted { "[" (reason.label()) "]" } }
 }
 
+/// Like [`sentence`], for a job of a job queue.
+pub(super) fn queue_sentence(reason: &Blocked, tenant: Option<&str>) -> Markup {
+    html! { span title=(reason.label()) { (printable(&reason.queue_sentence(tenant))) } }
+}
+
+pub(super) fn queue_remedy(reason: &Blocked, queue: &str) -> Markup {
+    with_commands(&queue_remedy_text(reason, queue))
+}
+
+/// Counts the waiting jobs of a job queue by reason. The other states have their own tabs.
+pub(super) fn queue_card(queue: &str, backlog: &Backlog) -> Markup {
+    let reasons = backlog.topics.get(queue).map(Waiting::reasons).unwrap_or_default();
+    let has_tab = |reason: &Blocked| reason.until_ms().is_some() || *reason == Blocked::Children;
+    // A notice says the same about an alarm.
+    let is_shown = |jobs: &&ReasonCount| !has_tab(&jobs.reason) && jobs.reason.alarm().is_none();
+    let mut counts = Vec::from_iter(reasons.iter().filter(is_shown));
+    counts.retain(|jobs| jobs.reason != Blocked::Paused);
+    if counts.is_empty() {
+        return Markup::default();
+    }
+    counts.sort_by_key(|jobs| std::cmp::Reverse(jobs.count));
+    let rows = html! {
+        @for jobs in counts {
+            tr {
+                td data-label="Jobs" { (exact(jobs.count)) }
+                td.wide.prose data-label="Wait because" { (queue_sentence(&jobs.reason, None)) }
+                td.wide.prose data-label="Remedy" { (queue_remedy(&jobs.reason, queue)) }
+            }
+        }
+    };
+    let tenants = html! { a href=(link("/tenants", &[("queue", queue)])) { "By tenant" } };
+    card("Why jobs wait", tenants, table(&["Jobs", "Wait because", "Remedy"], &[], rows, ""))
+}
+
 fn remedy(reason: &Blocked, group: Option<&str>) -> Markup {
+    with_commands(&remedy_text(reason, group))
+}
+
+fn with_commands(text: &str) -> Markup {
     html! {
-        @for (index, part) in remedy_text(reason, group).split('`').enumerate() {
+        @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
     }

@@ -4,6 +4,7 @@ mod access;
 mod actions;
 mod base_path;
 mod dead_letters;
+mod on_call;
 mod pages;
 mod previews;
 mod queues;

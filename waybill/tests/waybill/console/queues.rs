@@ -36,7 +36,7 @@ fn tab(browser: &Browser, state: &str) -> Reply {
 }
 
 /// Returns the names of the listed jobs, sorted.
-fn names(page: &Reply) -> Vec<&str> {
+pub(super) fn names(page: &Reply) -> Vec<&str> {
     let links = page.0.split("class=\"mono clip job\"").skip(1);
     let mut names: Vec<_> = links.filter_map(|link| link.split(['>', '<']).nth(1)).collect();
     names.sort_unstable();

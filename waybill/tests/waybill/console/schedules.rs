@@ -67,7 +67,8 @@ fn the_tab_shows_and_changes_schedules_for_those_who_may() {
         root.confirm(&preview).has(&["Done"]);
         root.get(TAB).has(&["30 2 1 1 *", "&lt;b&gt;", shown]);
     }
-    root.get(&root.get(TAB).link("jobs=waiting")).has(&["mono clip job"]);
+    root.get(&root.get("/schedules").link("/job?")).has(&["<h1>Job &lt;b&gt;", ">Waiting<"]);
+    browser.signed_in("ann:s").get("/schedules").status(200).lacks("videos");
     root.get("/schedule/edit?queue=videos&name=n").has(&["value=\"30 2 1 1 *\""]);
     browser.signed_in("ann:s").get(TAB).status(403);
     let bob = browser.signed_in("bob:s");
