@@ -16,12 +16,13 @@ use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, HostStatus, JsonBody, LOG_MOVED_TO};
 
+pub(crate) use self::each::Results;
 use crate::address;
 use crate::credentials::{self, signed};
 use crate::failure::{Cause, Failure, Protocol};
 use crate::profile::{self, Settings};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A process reports its logs from memory, and a frozen one should not hold up a list for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

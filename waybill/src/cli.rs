@@ -3,6 +3,7 @@
 pub(crate) mod first_use;
 mod kinds;
 mod layout;
+pub(crate) mod namespace;
 #[cfg(test)]
 mod page;
 mod queue_option;

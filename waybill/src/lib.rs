@@ -14,6 +14,7 @@ mod commands;
 mod completion;
 mod console;
 mod credentials;
+mod endpoint;
 mod failure;
 mod monitor;
 mod names;
@@ -44,24 +45,26 @@ pub fn main() -> ExitCode {
     }
     let arguments = cli::arguments();
     let format = arguments.matches.get_one("output").copied().unwrap_or_default();
-    match run(&arguments) {
+    match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(format),
     }
 }
 
-fn run(arguments: &cli::Arguments) -> Result<(), failure::Failure> {
+fn run(mut arguments: cli::Arguments) -> Result<(), failure::Failure> {
     let runtime = waybill_ops::runtime::build()
         .map_err(|error| failure::Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
+        broker::audit::begin(arguments.kind(), &arguments.matches);
         let command = async {
             profile::select(&arguments.matches).await?;
-            cli::first_use::open_queue(arguments).await?;
+            cli::namespace::apply(&mut arguments).await?;
+            cli::first_use::open_queue(&arguments).await?;
             // The profile has changed the defaults of the addresses.
             cli::Cli::parse_from(&arguments.words).run().await
         };
-        broker::audit::begin(arguments.kind(), &arguments.matches);
-        let result = command.await.map_err(|failure| cli::first_use::explain(arguments, failure));
+        let result = command.await;
+        let result = result.map_err(|failure| cli::first_use::explain(&arguments, failure));
         broker::audit::end(result.as_ref().err()).await;
         match result {
             Ok(()) => Ok(()),

@@ -1,7 +1,7 @@
 //! Makes the text of clients fit for reading (pure). The results are text, and never markup.
 
 use waybill_ops::text::{printable, printable_lines};
-use waybill_protocol::job::error_line;
+use waybill_protocol::job::{JobState, JobStatus, error_line};
 
 /// The length of an error in a list. The job's page has the rest.
 const EXCEPTION_BYTES_MAX: usize = 280;
@@ -11,6 +11,16 @@ const SESSION_CHARS: usize = 6;
 const ID_CHARS_MAX: usize = 34;
 const ID_START_CHARS: usize = 8;
 const ID_END_CHARS: usize = 20;
+/// With this result, a Celery worker tells the others that it has called a failed task's errbacks.
+const RECORDED_BY_CELERY: &[u8] = br#""recorded by Celery""#;
+
+/// Returns the sentence to show instead of a result that is only a mark between workers.
+pub(crate) fn note_instead_of_result(job: &JobStatus) -> Option<&'static str> {
+    if job.state == JobState::Failed && job.result.as_deref() == Some(RECORDED_BY_CELERY) {
+        return Some("the worker has reported this failure to Celery");
+    }
+    None
+}
 
 /// Returns the output of a worker with its line breaks.
 pub(crate) fn output(text: &str) -> String {

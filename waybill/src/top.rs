@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
 use crate::commands::lease::table::printable;
+use crate::endpoint::{Endpoint, EndpointOption};
 use crate::failure::Failure;
 use crate::monitor::{
     Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
@@ -37,6 +38,8 @@ Examples:
 pub(crate) struct Args {
     #[command(flatten)]
     brokers: Brokers,
+    #[command(flatten)]
+    _endpoint: EndpointOption,
     /// Print the overview once
     #[arg(long)]
     once: bool,
@@ -59,25 +62,34 @@ impl Args {
             std::process::exit(code);
         }
         shutdown::exit_on_signal();
-        monitor.sample().await;
+        sample(&monitor).await?;
         check_answers(&monitor.snapshot())?;
         sleep(FIRST_INTERVAL).await;
-        monitor.sample().await;
+        sample(&monitor).await?;
         let snapshot = monitor.snapshot();
         check_answers(&snapshot)?;
         output::print(format, &document(&snapshot), |_json| text(&monitor, self.rows, usize::MAX))
     }
 }
 
+/// Returns the highest CPU time that the sample has cost a broker.
+async fn sample(monitor: &Monitor) -> Result<Duration, Failure> {
+    match Endpoint::chosen() {
+        Some(endpoint) => monitor.sample_through(endpoint).await,
+        None => Ok(monitor.sample().await),
+    }
+}
+
 async fn redraw(monitor: &Monitor, rows: usize) -> Result<(), Failure> {
-    monitor.sample().await;
+    sample(monitor).await?;
     check_answers(&monitor.snapshot())?;
     let mut pause = FIRST_INTERVAL;
     loop {
         let screen = screen(monitor, rows, terminal::size());
         output::write_bytes(format!("{CLEAR}{screen}").as_bytes())?;
         sleep(pause).await;
-        pause = pace(INTERVAL, monitor.sample().await);
+        // The screen shows an outage, and the next sample may succeed.
+        pause = pace(INTERVAL, sample(monitor).await.unwrap_or_default());
     }
 }
 

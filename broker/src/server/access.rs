@@ -68,6 +68,11 @@ pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
             return Some(RequestError::Denied(error).to_response().reply_to(&request));
         }
     }
+    if let Some(queue) = &plan.managed_queue
+        && let Err(reason) = super::managers::check(broker, queue, &request)
+    {
+        return Some(Command::response(response::NO_PERMISSION, reason).reply_to(&request));
+    }
     if let Some(lookup) = broker.gate.access.lookup(&caller, &plan) {
         let found = broker.respond_boxed(peer, lookup).await?;
         if let Some(rejection) = broker.gate.access.reject_found(&caller, found) {

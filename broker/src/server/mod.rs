@@ -17,6 +17,7 @@ mod leases;
 mod listener;
 mod lite;
 mod logs;
+mod managers;
 mod offsets;
 mod output;
 mod ownership;

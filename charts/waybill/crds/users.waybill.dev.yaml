@@ -81,8 +81,9 @@ spec:
                           enum:
                             - PUB
                             - SUB
+                            - MANAGE
                           type: string
-                        maxItems: 2
+                        maxItems: 3
                         type: array
                       decision:
                         description: Whether the actions are allowed or denied.
@@ -98,7 +99,7 @@ spec:
                         pattern: "^[A-Za-z0-9_%|-]*\\*?$"
                         type: string
                       queue:
-                        description: "A job queue's name or pattern, in the same form as `topic`. PUB allows sending jobs, SUB\nworking on them and managing them, and either allows reading their results."
+                        description: "A job queue's name or pattern, in the same form as `topic`. PUB allows sending jobs, SUB\nworking on them and managing them, and either allows reading their results. MANAGE with SUB\nallows creating, changing, pausing and deleting the queue."
                         maxLength: 119
                         minLength: 1
                         nullable: true
@@ -156,8 +157,9 @@ spec:
                               enum:
                                 - PUB
                                 - SUB
+                                - MANAGE
                               type: string
-                            maxItems: 2
+                            maxItems: 3
                             type: array
                           decision:
                             description: Whether the actions are allowed or denied.
@@ -173,7 +175,7 @@ spec:
                             pattern: "^[A-Za-z0-9_%|-]*\\*?$"
                             type: string
                           queue:
-                            description: "A job queue's name or pattern, in the same form as `topic`. PUB allows sending jobs, SUB\nworking on them and managing them, and either allows reading their results."
+                            description: "A job queue's name or pattern, in the same form as `topic`. PUB allows sending jobs, SUB\nworking on them and managing them, and either allows reading their results. MANAGE with SUB\nallows creating, changing, pausing and deleting the queue."
                             maxLength: 119
                             minLength: 1
                             nullable: true

@@ -72,3 +72,16 @@ def test_the_status_has_the_cause_of_a_fail(site):
     run = fail.send()
     queue.drain()
     assert run.status().error.startswith("no such user\nCaused by KeyError: 'ada'\n")
+
+
+def test_a_queue_is_paused_resumed_and_deleted(site):
+    queue = site.queue()
+    run = queue.job(name="noop")(lambda job: None).send()
+    queue.pause()
+    assert run.status().reason.code == "paused"
+    queue.resume()
+    assert queue.drain() == 1
+    queue.delete()
+    queue.delete()
+    with pytest.raises(waybill.Rejected, match="does not exist"):
+        queue.pause()

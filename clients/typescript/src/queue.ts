@@ -174,6 +174,21 @@ export class Queue {
     await this.remote.update(changes);
   }
 
+  /** Lets no further job start. Like `resume` and `delete`, it needs the permission MANAGE. */
+  async pause(): Promise<void> {
+    await this.remote.manage("pause");
+  }
+
+  /** Lets jobs start again. */
+  async resume(): Promise<void> {
+    await this.remote.manage("resume");
+  }
+
+  /** Deletes the queue with all its jobs and results, if it exists. */
+  async delete(): Promise<void> {
+    await this.remote.delete();
+  }
+
   /** Returns the number of jobs in each state. */
   async counts(): Promise<Counts> {
     return countJobs(this.remote);

@@ -79,6 +79,24 @@ export class RemoteQueue {
     this.#settings = this.#description.settings;
   }
 
+  /** Pauses or resumes the queue. */
+  async manage(verb: "pause" | "resume"): Promise<void> {
+    const { connection } = this;
+    await connection.repeat(() => connection.request(`/queues/${this.name}/${verb}`, {}));
+  }
+
+  /** Deletes the queue. One that is missing counts as deleted, so a retry is safe. */
+  async delete(): Promise<void> {
+    const { connection } = this;
+    const path = `/queues/${this.name}`;
+    try {
+      await connection.repeat(() => connection.request(path, undefined, { method: "DELETE" }));
+    } catch (error) {
+      if (!hasCode(error, "QUEUE_NOT_FOUND")) throw error;
+    }
+    this.#description = undefined;
+  }
+
   /** Asks once for the settings, which a command may have changed. */
   async refreshSettings(signal: AbortSignal): Promise<void> {
     const description = await this.connection

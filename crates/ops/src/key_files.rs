@@ -44,6 +44,12 @@ pub fn unreadable(path: &Path, error: &io::Error) -> String {
     format!("cannot read {}: {error}", path.display())
 }
 
+/// Returns the file with the system's authorities, if it has one.
+#[must_use]
+pub fn system_bundle() -> Option<std::path::PathBuf> {
+    SYSTEM_BUNDLES.iter().map(std::path::PathBuf::from).find(|path| path.is_file())
+}
+
 /// Returns the system's authorities as PEM, if it has any.
 #[must_use]
 pub fn system_authorities() -> Option<String> {

@@ -118,13 +118,14 @@ pub struct UserPermission {
     #[schemars(length(min = 1, max = 120), regex(pattern = r"^[A-Za-z0-9_%|-]*\*?$"))]
     pub group: Option<String>,
     /// A job queue's name or pattern, in the same form as `topic`. PUB allows sending jobs, SUB
-    /// working on them and managing them, and either allows reading their results.
+    /// working on them and managing them, and either allows reading their results. MANAGE with SUB
+    /// allows creating, changing, pausing and deleting the queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 119), regex(pattern = r"^[A-Za-z0-9_%-]*\*?$"))]
     pub queue: Option<String>,
     /// For a topic: PUB to send, SUB to consume. A group only has SUB, which may be omitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 2))]
+    #[schemars(length(max = 3))]
     pub actions: Vec<UserAction>,
     /// Whether the actions are allowed or denied.
     #[serde(default)]
@@ -139,6 +140,8 @@ pub enum UserAction {
     Pub,
     /// Consume messages.
     Sub,
+    /// Create, change, pause and delete a job queue.
+    Manage,
 }
 
 /// The effect of a permission.

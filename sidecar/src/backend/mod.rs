@@ -8,6 +8,7 @@
 //! response codes. Imports run one way: `send`, `receive` and `leases` → `service` → `state` and
 //! `routes` → `error` and `types`.
 
+mod all_brokers;
 mod broker_features;
 mod browse;
 mod error;
@@ -40,6 +41,7 @@ pub use waybill_net::remoting::{
     client::{RemoteOptions, RemoteTransport},
 };
 
+pub(crate) use self::all_brokers::AllBrokers;
 pub(crate) use self::browse::{QueueBrowser, QueuePage};
 pub use self::error::BackendError;
 pub(crate) use self::job_count::{JobCount, Jobs};

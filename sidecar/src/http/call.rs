@@ -132,6 +132,13 @@ impl Call<'_> {
         Ok(in_namespace(&namespace, &name))
     }
 
+    /// Returns the start of all names in the namespace of the call, which may be empty.
+    pub(super) fn namespace_prefix(&self) -> Result<String, Failure> {
+        let mut name = self.other_topic("_")?;
+        name.pop();
+        Ok(name)
+    }
+
     /// Returns the query as the fields of a JSON object.
     pub(super) fn query(&self) -> Result<Map<String, Value>, Failure> {
         let known = self.target.route.operation.parameters();

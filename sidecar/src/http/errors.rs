@@ -80,6 +80,11 @@ impl Failure {
         Self { message: format!("{list}[{index}]: {}", self.message), ..self }
     }
 
+    /// Puts the work that was done before the failure in front of its message.
+    pub(super) fn after(self, done: &str) -> Self {
+        Self { message: format!("{done}: {}", self.message), ..self }
+    }
+
     pub(super) fn code(&self) -> &'static str {
         self.code
     }

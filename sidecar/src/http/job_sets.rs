@@ -142,6 +142,9 @@ async fn add_messages(call: &Call<'_>, of: Subscription<'_>, jobs: &mut [Job]) {
 
 pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     let wanted: JobChange = parse(&call.body)?;
+    if action == JobAction::Redrive && wanted.sql.is_some() {
+        return Err(Failure::invalid("a redrive takes no sql; select the jobs by other fields"));
+    }
     let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some())
         || wanted.since.is_some()
         || wanted.until.is_some();
@@ -162,6 +165,8 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
         total.refusals.into_iter().map(|(message_id, reason)| Refusal { message_id, reason });
     Ok(json(&ChangeAnswer {
         jobs: total.selected.jobs,
+        running: Some(total.selected.running).filter(|jobs| *jobs > 0),
+        scheduled: Some(total.selected.delayed).filter(|jobs| *jobs > 0),
         examples: total.selected.examples,
         refused: (total.refused > 0).then_some(total.refused),
         refusals: (total.refused > 0).then(|| refusals.collect()),
@@ -170,8 +175,8 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     }))
 }
 
-fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 7] {
-    let JobChange { id, key, tag, tenant, error, cause, state, .. } = wanted;
+fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 8] {
+    let JobChange { id, key, tag, tenant, error, cause, state, sql, .. } = wanted;
     [
         ("id", id),
         ("key", key),
@@ -180,6 +185,7 @@ fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 7] {
         ("error", error),
         ("cause", cause),
         ("state", state),
+        ("sql", sql),
     ]
 }
 
@@ -191,10 +197,11 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
             return Err(Failure::invalid(advice));
         }
     }
-    let JobChange { id, key, tag, tenant, error, cause, .. } = wanted.clone();
+    let JobChange { id, key, tag, tenant, error, cause, sql, .. } = wanted.clone();
     let time_ms = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let dry_run = wanted.dry_run.unwrap_or(false);
-    let selection = JobSelection { id, key, tenant, tags: tag, dry_run, ..JobSelection::default() };
+    let selection =
+        JobSelection { id, key, tenant, tags: tag, sql, dry_run, ..JobSelection::default() };
     Ok(JobFilter {
         selection,
         state: wanted.state.as_deref().map(state).transpose()?,

@@ -22,6 +22,7 @@ mod new_job;
 mod openapi;
 mod output;
 mod output_events;
+mod queue_admin;
 mod queues;
 mod read;
 mod receive;
@@ -44,7 +45,8 @@ use self::call::Call;
 use self::errors::{Failure, Reply};
 use self::message_ids::MessageIds;
 pub use self::new_job::NewJob;
-use self::routes::{Operation, ScheduleCall, Target};
+use self::routes::{Operation, QueueCall, ScheduleCall, Target};
+pub use self::schedules::{from_message, to_message};
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
 use crate::messaging::Messaging;
@@ -145,7 +147,13 @@ impl Adapter {
             Operation::CloseSession => Box::pin(sessions::close(call)).await,
             Operation::OpenQueue => Box::pin(queues::open(call)).await,
             Operation::UpdateQueue => Box::pin(queues::update(call)).await,
-            Operation::DescribeQueue => Box::pin(queues::describe(call)).await,
+            Operation::DescribeQueue => {
+                Box::pin(memory::read(call, || queues::describe(call))).await
+            }
+            Operation::Queue(kind @ (QueueCall::List | QueueCall::Overview)) => {
+                Box::pin(memory::read(call, || queue_admin::answer(call, kind))).await
+            }
+            Operation::Queue(kind) => Box::pin(queue_admin::answer(call, kind)).await,
             Operation::Schedule(kind @ (ScheduleCall::List | ScheduleCall::Get)) => {
                 Box::pin(memory::read(call, || schedules::answer(call, kind, &self.ids))).await
             }

@@ -4,7 +4,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::routes::{Operation, ROUTES, Route, ScheduleCall, ValueType};
+use super::routes::{Operation, QueueCall, ROUTES, Route, ScheduleCall, ValueType};
 use super::wire::{
     self, Ack, ChangeAnswer, CloseQueues, CountsAnswer, Entries, ErrorAnswer, Extend, Job,
     JobChange, JobIds, JobList, JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
@@ -69,8 +69,10 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         "responses": responses,
     });
     if let Some(content) = request {
-        let may_be_empty =
-            matches!(route.name, "openQueue" | "runSchedule" | "receive" | "ack" | "nack");
+        let may_be_empty = matches!(
+            route.name,
+            "openQueue" | "createQueue" | "runSchedule" | "receive" | "ack" | "nack"
+        );
         operation["requestBody"] = json!({ "required": !may_be_empty, "content": content });
     }
     operation
@@ -88,6 +90,7 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::OpenQueue => pair::<QueueSettings, OpenedQueue>(schemas),
         Operation::UpdateQueue => pair::<QueueChanges, UpdatedQueue>(schemas),
         Operation::DescribeQueue => (None, content::<Queue>(schemas)),
+        Operation::Queue(kind) => queue_bodies(kind, schemas),
         Operation::Schedule(kind) => schedule_bodies(kind, schemas),
         Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),
         Operation::ReceiveFromQueues => pair::<ReceiveFromQueues, ReceiveAnswer>(schemas),
@@ -113,15 +116,32 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
     }
 }
 
+fn queue_bodies(kind: QueueCall, schemas: &mut SchemaGenerator) -> (Option<Value>, Value) {
+    match kind {
+        QueueCall::List => (None, content::<wire::QueueList>(schemas)),
+        QueueCall::Overview => (None, content::<wire::Overview>(schemas)),
+        QueueCall::FindTopic => (None, content::<wire::FoundTopic>(schemas)),
+        QueueCall::Create | QueueCall::Configure => {
+            pair::<wire::QueueEdit, wire::ManagedQueue>(schemas)
+        }
+        QueueCall::Pause | QueueCall::Resume => {
+            pair::<wire::QueuePause, wire::ManagedQueue>(schemas)
+        }
+        QueueCall::Move => pair::<wire::QueueMove, wire::QueueHome>(schemas),
+        QueueCall::Delete => (None, content::<wire::QueueDeletion>(schemas)),
+    }
+}
+
 fn schedule_bodies(kind: ScheduleCall, schemas: &mut SchemaGenerator) -> (Option<Value>, Value) {
     match kind {
         ScheduleCall::List => (None, content::<wire::ScheduleList>(schemas)),
         ScheduleCall::Declare => pair::<wire::DeclaredSchedules, wire::DeclarationAnswer>(schemas),
-        ScheduleCall::Put => pair::<wire::ScheduleSettings, wire::Schedule>(schemas),
+        ScheduleCall::Put => pair::<wire::ScheduleSettings, wire::ChangedSchedule>(schemas),
         ScheduleCall::Delete => (None, content::<wire::ScheduleDeletion>(schemas)),
         ScheduleCall::Run => pair::<wire::ScheduleRun, SendAnswer>(schemas),
-        ScheduleCall::Get | ScheduleCall::Pause | ScheduleCall::Resume => {
-            (None, content::<wire::Schedule>(schemas))
+        ScheduleCall::Get => (None, content::<wire::Schedule>(schemas)),
+        ScheduleCall::Pause | ScheduleCall::Resume => {
+            (None, content::<wire::ChangedSchedule>(schemas))
         }
     }
 }
@@ -166,7 +186,8 @@ fn parameters(route: &Route) -> Vec<Value> {
             || (*name == "after" && route.operation == Operation::Read);
         all.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
     }
-    if ["{topic}", "{group}", "{queue}", "/sessions"].iter().any(|name| route.path.contains(name)) {
+    let with_names = ["{topic}", "{group}", "/queues", "/sessions", "/overview"];
+    if with_names.iter().any(|name| route.path.contains(name)) {
         let name = json!({ "type": "string", "pattern": "^[a-zA-Z0-9_-]*$" });
         all.push(json!({ "name": "x-mq-namespace", "in": "header", "schema": name }));
     }

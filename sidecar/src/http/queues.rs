@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 use hyper::header::HeaderName;
 use serde_json::{Map, Value};
+use waybill_admin::queues::CountedQueue;
 use waybill_protocol::internal::job_queue::{Difference, FIELDS, Intent, Settings, check_name};
 use waybill_protocol::internal::shell::quote;
 
@@ -29,7 +30,7 @@ pub(super) async fn require(call: &Call<'_>) -> Result<(), Failure> {
 
 pub(super) async fn open(call: &Call<'_>) -> Reply {
     let name = name(call)?;
-    let settings = settings(&call.body, Intent::Open)?;
+    let settings = settings_of(parse(&call.body)?, Intent::Open)?;
     let opening = async {
         let opened = call.core.open_queue(&call.caller(), &name, &settings).await;
         opened.map_err(|error| failure(error, &name, &settings))
@@ -57,7 +58,7 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
 
 pub(super) async fn update(call: &Call<'_>) -> Reply {
     let name = name(call)?;
-    let settings = settings(&call.body, Intent::Update)?;
+    let settings = settings_of(parse(&call.body)?, Intent::Update)?;
     let updating = async {
         let updated = call.core.update_queue(&call.caller(), &name, &settings).await;
         updated.map_err(|error| failure(error, &name, &Settings::default()))
@@ -71,20 +72,26 @@ pub(super) async fn update(call: &Call<'_>) -> Reply {
 }
 
 pub(super) async fn describe(call: &Call<'_>) -> Reply {
+    if let Some(Value::String(include)) = call.query()?.get("include") {
+        return Box::pin(super::queue_admin::inspect(call, include)).await;
+    }
     let name = name(call)?;
     let found = call.core.describe_queue(&call.caller(), &name).await;
-    let DescribedQueue { group, placement, counted } =
+    let DescribedQueue { group, placement, ceilings, counted } =
         found.map_err(|error| failure(error, &name, &Settings::default()))?;
-    let placement = placement.unwrap_or_default();
+    let queue = Queue::from(CountedQueue {
+        group,
+        placement: placement.unwrap_or_default(),
+        ceilings,
+        counts: counted.counts,
+        approximate: counted.approximate,
+        differs: false,
+        views: Vec::new(),
+    });
     Ok(json(&Queue {
         name: decode(call.target.topic)?.into_owned(),
-        paused: !group.consume_enable,
-        settings: QueueSettings(Settings::of(&group)),
-        home: placement.home,
-        moving_from: unless_empty(placement.leaving.into_iter().collect()),
-        counts: counted.counts.into(),
-        approximate: counted.approximate.then_some(true),
         unavailable: unless_empty(counted.unavailable.into_iter().map(Into::into).collect()),
+        ..queue
     }))
 }
 
@@ -92,16 +99,16 @@ fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }
 
-fn name(call: &Call<'_>) -> Result<String, Failure> {
+pub(super) fn name(call: &Call<'_>) -> Result<String, Failure> {
     let name = call.topic()?;
     check_name(&name).map_err(|why| Failure::new(StatusCode::BAD_REQUEST, "ILLEGAL_TOPIC", why))?;
     Ok(name)
 }
 
 /// In an update, null restores a default. Otherwise it states nothing.
-fn settings(body: &[u8], intent: Intent) -> Result<Settings, Failure> {
+pub(super) fn settings_of(values: Map<String, Value>, intent: Intent) -> Result<Settings, Failure> {
     let mut settings = Settings::default();
-    for (name, value) in parse::<Map<String, Value>>(body)? {
+    for (name, value) in values {
         let Some(field) = FIELDS.iter().find(|field| field.name == name) else {
             let known: Vec<_> = FIELDS.iter().map(|field| field.name).collect();
             return Err(Failure::unknown_field(&name, &known));
@@ -113,22 +120,25 @@ fn settings(body: &[u8], intent: Intent) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
+/// Names the command that creates the queue with these settings.
+pub(super) fn not_found(name: &str, settings: &Settings) -> Failure {
+    let mut command = format!("waybill queue create {}", quote(name));
+    for (field, value) in settings.rows() {
+        match value.as_bool() {
+            Some(false) => {}
+            Some(true) => command.extend([" --", field.option]),
+            None => command += &format!(" --{} {}", field.option, field.typed(value)),
+        }
+    }
+    let text = format!(
+        "the job queue {name} does not exist; check its name, or create it with `{command}`"
+    );
+    Failure::new(StatusCode::NOT_FOUND, "QUEUE_NOT_FOUND", text)
+}
+
 fn failure(error: QueueError, name: &str, settings: &Settings) -> Failure {
     match error {
-        QueueError::NotFound => {
-            let mut command = format!("waybill queue create {}", quote(name));
-            for (field, value) in settings.rows() {
-                match value.as_bool() {
-                    Some(false) => {}
-                    Some(true) => command.extend([" --", field.option]),
-                    None => command += &format!(" --{} {}", field.option, field.typed(value)),
-                }
-            }
-            let text = format!(
-                "the job queue {name} does not exist; check its name, or create it with `{command}`"
-            );
-            Failure::new(StatusCode::NOT_FOUND, "QUEUE_NOT_FOUND", text)
-        }
+        QueueError::NotFound => not_found(name, settings),
         QueueError::Plain(text) => Failure::new(StatusCode::CONFLICT, "NOT_A_JOB_QUEUE", text),
         QueueError::Invalid(text) => Failure::invalid(text),
         QueueError::Withheld(text) => Failure::new(StatusCode::CONFLICT, "SETTING_FIXED", text),

@@ -35,8 +35,22 @@ pub(super) enum Operation {
     OpenQueue,
     UpdateQueue,
     DescribeQueue,
+    Queue(QueueCall),
     Schedule(ScheduleCall),
     Document,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueueCall {
+    List,
+    Overview,
+    FindTopic,
+    Create,
+    Configure,
+    Pause,
+    Resume,
+    Move,
+    Delete,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,6 +82,8 @@ impl Operation {
             Self::OpenQueue => "PUT",
             Self::UpdateQueue => "PATCH",
             Self::DescribeQueue => "GET",
+            Self::Queue(QueueCall::List | QueueCall::Overview | QueueCall::FindTopic) => "GET",
+            Self::Queue(QueueCall::Delete) => "DELETE",
             Self::Events | Self::ReadOutput | Self::List | Self::Counts => "GET",
             Self::Schedule(ScheduleCall::List | ScheduleCall::Get) => "GET",
             Self::Schedule(ScheduleCall::Declare | ScheduleCall::Put) => "PUT",
@@ -130,6 +146,11 @@ impl Operation {
                 ("jobTimeoutMs", Number),
                 ("headers", Texts),
             ],
+            Self::DescribeQueue => &[("include", Text)],
+            Self::Queue(QueueCall::List) => &[("prefix", Text), ("max", Number), ("cursor", Text)],
+            Self::Queue(QueueCall::Overview) => &[("prefix", Text)],
+            Self::Queue(QueueCall::Delete) => &[("dryRun", ValueType::Boolean)],
+            Self::Schedule(ScheduleCall::Put) => &[("exists", ValueType::Boolean)],
             Self::Schedule(ScheduleCall::List) => &[("max", Number), ("cursor", Text)],
             Self::Schedule(ScheduleCall::Delete) => &[("force", ValueType::Boolean)],
             _ => &[],
@@ -362,6 +383,60 @@ pub(super) const ROUTES: &[Route] = &[
         operation: Operation::DescribeQueue,
         path: "/v1/queues/{queue}",
         summary: "Get the settings of a job queue, and the number of its jobs",
+    },
+    Route {
+        name: "listQueues",
+        operation: Operation::Queue(QueueCall::List),
+        path: "/v1/queues",
+        summary: "List the job queues, with the number of their jobs",
+    },
+    Route {
+        name: "createQueue",
+        operation: Operation::Queue(QueueCall::Create),
+        path: "/v1/queues/{queue}/create",
+        summary: "Create a job queue as its manager",
+    },
+    Route {
+        name: "configureQueue",
+        operation: Operation::Queue(QueueCall::Configure),
+        path: "/v1/queues/{queue}/configure",
+        summary: "Change any settings of a job queue as its manager",
+    },
+    Route {
+        name: "pauseQueue",
+        operation: Operation::Queue(QueueCall::Pause),
+        path: "/v1/queues/{queue}/pause",
+        summary: "Let no further job start",
+    },
+    Route {
+        name: "resumeQueue",
+        operation: Operation::Queue(QueueCall::Resume),
+        path: "/v1/queues/{queue}/resume",
+        summary: "Let jobs start again",
+    },
+    Route {
+        name: "moveQueue",
+        operation: Operation::Queue(QueueCall::Move),
+        path: "/v1/queues/{queue}/move",
+        summary: "Begin to move a job queue to one broker, or to spread it over all",
+    },
+    Route {
+        name: "deleteQueue",
+        operation: Operation::Queue(QueueCall::Delete),
+        path: "/v1/queues/{queue}",
+        summary: "Delete a job queue with all its jobs and results",
+    },
+    Route {
+        name: "findTopic",
+        operation: Operation::Queue(QueueCall::FindTopic),
+        path: "/v1/topics/{topic}",
+        summary: "Find out whether a topic exists, and create none",
+    },
+    Route {
+        name: "overview",
+        operation: Operation::Queue(QueueCall::Overview),
+        path: "/v1/overview",
+        summary: "Get the figures that `waybill top` shows",
     },
     Route {
         name: "listSchedules",

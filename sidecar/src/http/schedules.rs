@@ -19,8 +19,8 @@ use super::message_ids::MessageIds;
 use super::new_job::NewJob;
 use super::routes::{ScheduleCall, decode};
 use super::wire::{
-    DeclarationAnswer, DeclaredSchedules, Message, Schedule, ScheduleDeletion, ScheduleList,
-    ScheduleRun, ScheduleSettings, ScheduledJob, SendAnswer,
+    ChangedSchedule, DeclarationAnswer, DeclaredSchedules, Message, Schedule, ScheduleDeletion,
+    ScheduleList, ScheduleRun, ScheduleSettings, ScheduledJob, SendAnswer,
 };
 use crate::backend::BackendError;
 use crate::messaging::Problem;
@@ -60,8 +60,10 @@ pub(super) async fn answer(call: &Call<'_>, kind: ScheduleCall, ids: &MessageIds
             let repeat = if changed { None } else { Some(true) };
             json(&SendAnswer { message_id: job_id, repeat, ..SendAnswer::default() })
         }
-        ScheduleCall::Get | ScheduleCall::Put | ScheduleCall::Pause | ScheduleCall::Resume => {
-            json(&schedules.next().ok_or(Problem::Defect)?)
+        ScheduleCall::Get => json(&schedules.next().ok_or(Problem::Defect)?),
+        ScheduleCall::Put | ScheduleCall::Pause | ScheduleCall::Resume => {
+            let schedule = schedules.next().ok_or(Problem::Defect)?;
+            json(&ChangedSchedule { schedule, unchanged: if changed { None } else { Some(true) } })
         }
     })
 }
@@ -107,7 +109,12 @@ fn request(
         ScheduleCall::Get => ScheduleRequest::Get { name },
         ScheduleCall::Put => {
             let schedule = Box::new(declared(call, name, parse_leniently(&call.body)?)?);
-            ScheduleRequest::Put { schedule, expected: Expected::Any }
+            let expected = match query.get("exists").and_then(Value::as_bool) {
+                None => Expected::Any,
+                Some(true) => Expected::Present,
+                Some(false) => Expected::Absent,
+            };
+            ScheduleRequest::Put { schedule, expected }
         }
         ScheduleCall::Pause => ScheduleRequest::Pause { name, paused: true },
         ScheduleCall::Resume => ScheduleRequest::Pause { name, paused: false },
@@ -193,18 +200,41 @@ fn template(mut job: Message, now_ms: i64) -> Result<JobTemplate, Failure> {
 
 fn to_wire(schedule: schedules::Schedule, has_job: bool) -> Schedule {
     let schedules::Schedule { name, definition, owner, paused, next, last_job, error } = schedule;
-    let Definition { cron, timezone, overlap, missed, job, .. } = definition;
+    let Definition { cron, timezone, overlap, missed, job, target } = definition;
     let job = if has_job { Some(to_message(job)) } else { None };
     let last_job = last_job.map(|job| ScheduledJob {
         message_id: job.message_id,
         tick: job.tick,
         state: job.state,
     });
-    Schedule { name, cron, timezone, overlap, missed, owner, paused, next, job, last_job, error }
+    Schedule {
+        name,
+        cron,
+        timezone,
+        overlap,
+        missed,
+        owner,
+        paused,
+        next,
+        job,
+        last_job,
+        error,
+        sends_to: target,
+    }
 }
 
-/// Undoes [`template`], so that a `PUT` of the answer changes nothing.
-fn to_message(mut job: JobTemplate) -> Message {
+/// Reads the job of a schedule that a sidecar has returned.
+///
+/// # Errors
+/// It is no job that a schedule can have.
+pub fn from_message(job: Message) -> Result<JobTemplate, String> {
+    // A deadline of the job may have passed since it was stated.
+    template(job, 0).map_err(|failure| failure.into_detail().message)
+}
+
+/// Returns a schedule's job as a send states it, so that a `PUT` of the answer changes nothing.
+#[must_use]
+pub fn to_message(mut job: JobTemplate) -> Message {
     let tenant = job.properties.remove(TENANT);
     let unique_key = job.properties.remove(UNIQUE_KEY);
     let own = OwnSettings::take(&mut job.properties);

@@ -2,7 +2,7 @@
 
 use waybill_admin::jobs::Counted;
 use waybill_protocol::internal::job_queue::{
-    CodeError, CodeRecord, Definition, Intent, Parts, Placement, QueueRequest, Settings,
+    Ceilings, CodeError, CodeRecord, Definition, Intent, Parts, Placement, QueueRequest, Settings,
     SettingsVersion, stated_by_code,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
@@ -62,6 +62,7 @@ pub(crate) struct OpenQueue {
 pub(crate) struct DescribedQueue {
     pub(crate) group: SubscriptionGroupConfig,
     pub(crate) placement: Option<Placement>,
+    pub(crate) ceilings: Ceilings,
     pub(crate) counted: Counted,
 }
 
@@ -83,7 +84,8 @@ impl Messaging {
         let (mut survey, joined) = self.find_queue(name).await?;
         let is_new = joined.definition().is_none();
         if is_new {
-            if !joined.may_create {
+            let is_manager = self.access.is_granted(&caller.identity, permissions::managing(name));
+            if !joined.may_create && !is_manager {
                 return Err(missing(survey));
             }
             let all = Operation::CreateQueue.needs(name, name);
@@ -95,6 +97,7 @@ impl Messaging {
         let is_by_code = joined.topic.is_none() && joined.group.is_none();
         let takes_settings = joined.takes_settings;
         let awaits_home = joined.awaits_home();
+        let ceilings = joined.ceilings.clone();
         let mut definition = joined.completed(name, settings).map_err(QueueError::Invalid)?;
         if is_by_code {
             CodeRecord::begin(&mut definition.group, !settings.is_empty());
@@ -146,6 +149,7 @@ impl Messaging {
         let brokers = complete.len();
         let definition = complete.into_iter().next().map_or(definition, |(_, first)| first);
         self.messages.refresh_queue(&definition, brokers);
+        warnings.extend(ceilings.warnings(&definition.group));
         Ok(OpenQueue { group: definition.group, is_new, has_stated, warnings })
     }
 
@@ -252,7 +256,8 @@ impl Messaging {
         let (survey, joined) = self.find_queue(name).await?;
         let definition = joined.definition().ok_or_else(|| missing(survey))?;
         let counted = self.messages.job_counts(name, name).await?;
-        Ok(DescribedQueue { group: definition.group, placement: joined.placement, counted })
+        let Parts { placement, ceilings, .. } = joined;
+        Ok(DescribedQueue { group: definition.group, placement, ceilings, counted })
     }
 
     /// Fails with `TopicNotFound` unless the name is that of a job queue.

@@ -364,6 +364,7 @@ def test_commands_speak_of_jobs(cluster: Cluster) -> None:
     assert not command(broker, "job list --queue shop --state failed --tag mail")["jobs"]
     status = says(f"job status --queue shop --id p {client}")
     assert "tag        poll" in status and "snoozed" in status
+    assert "`waybill job retry`" in status and "waybill message" not in status
     assert "job redrive" in says(f"job retry --queue shop --error KeyError {admin}")
     _, advice = says(f"job redrive --queue shop --id none {admin}").split("try: waybill ")
     assert "KeyError: 1" in says(f"{advice} {admin}")

@@ -60,8 +60,13 @@ impl Address {
 }
 
 impl<T> Results<T> {
+    /// Returns the result that a sidecar has joined.
+    pub(crate) fn joined(value: T, outcome: Result<(), Failure>) -> Self {
+        Self { found: vec![(String::new(), value)], is_cluster: false, outcome }
+    }
+
     /// Sorts the results of named brokers. Fails if there is no success among them.
-    fn new(results: Vec<(String, Result<T, Failure>)>) -> Result<Self, Failure> {
+    pub(crate) fn new(results: Vec<(String, Result<T, Failure>)>) -> Result<Self, Failure> {
         let count = results.len();
         let (mut found, mut failed, mut absent) = (Vec::new(), Vec::new(), None);
         for (name, result) in results {

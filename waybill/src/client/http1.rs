@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -15,7 +15,7 @@ use super::{CALL_TIMEOUT, CallError, identity, socket};
 /// Larger than any response of a sidecar.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-type TransportError = Box<dyn Error + Send + Sync>;
+pub(crate) type TransportError = Box<dyn Error + Send + Sync>;
 
 /// A connection that makes one call at a time. A call opens it if necessary.
 pub(crate) struct Http1Client {
@@ -49,12 +49,14 @@ impl Http1Client {
         path: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        let response = timeout(CALL_TIMEOUT, self.exchange(path, body)).await;
+        let response = timeout(CALL_TIMEOUT, self.exchange(Method::POST, path, body)).await;
         response.map_err(|_| CallError::late())?.map_err(CallError::unavailable)
     }
 
-    async fn exchange(
+    /// Makes any call. The caller adds a timeout.
+    pub(crate) async fn exchange(
         &mut self,
+        method: Method,
         path: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), TransportError> {
@@ -63,7 +65,10 @@ impl Http1Client {
             Some(sender) => sender,
             None => connect(&self.endpoint).await?,
         };
-        let head = Request::post(path).header(header::HOST, self.endpoint.as_str());
+        let head = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, self.endpoint.as_str());
         let mut request = head.body(Full::new(Bytes::from(body)))?;
         request.headers_mut().extend(self.headers.clone());
         sender.ready().await?;

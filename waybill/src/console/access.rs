@@ -11,6 +11,8 @@ use waybill_ops::access::{
     AccessError, Action, BasicCredentials, CallSignature, Need, Operation, Origin, Resource,
     Throttle, User, Users,
 };
+use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::remoting::inspect::GroupDetail;
 
 use super::problem::Problem;
 
@@ -41,6 +43,10 @@ impl Right {
 
     pub(super) fn change_jobs(group: &str, topic: &str) -> Self {
         Self::new(Operation::ChangeJobs, group, topic)
+    }
+
+    pub(super) fn manage_queue(name: &str) -> Self {
+        Self::new(Operation::ManageQueue, name, name)
     }
 
     pub(super) fn administer() -> Self {
@@ -127,6 +133,13 @@ impl Viewer {
         self.may(Operation::Administer, "")
     }
 
+    /// Returns whether the viewer may pause a group, and change at least some of its settings.
+    pub(super) fn manages(&self, detail: &GroupDetail) -> bool {
+        let queue = detail.config.as_ref().filter(|group| is_queue_group(&group.attributes));
+        self.is_administrator()
+            || queue.is_some_and(|group| self.may(Operation::ManageQueue, &group.group_name))
+    }
+
     pub(super) fn sees_all(&self) -> bool {
         self.may(Operation::Monitor, "")
     }
@@ -156,6 +169,7 @@ impl Viewer {
             _ if self.is_read_only() && !missing.only_reads => "a user who is not read-only".into(),
             (_, []) => "a super user".to_owned(),
             (group @ Resource::Group(_), _) => format!("a permission for {group}"),
+            (topic, [Action::Manage]) => format!("MANAGE on {topic}, or a super user"),
             (topic, [Action::Pub]) => format!("PUB on {topic}"),
             (topic, _) => format!("SUB on {topic}"),
         };

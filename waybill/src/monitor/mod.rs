@@ -21,7 +21,8 @@ use waybill_ops::clock;
 use waybill_protocol::blocked::Explanation;
 use waybill_protocol::internal::job_queue::JOB_QUEUES;
 use waybill_protocol::internal::logs::LOG_LOSS;
-use waybill_protocol::remoting::inspect::SummaryQuery;
+use waybill_protocol::remoting::inspect::{COST_MICROS, Summary, SummaryQuery};
+use waybill_sidecar::http::wire::{BrokerOverview, Overview};
 
 pub(crate) use attention::{Notice, Remedy, Severity};
 pub(crate) use cluster::{Brokers, Cluster};
@@ -35,6 +36,7 @@ pub(crate) use waiting::{
 pub(crate) use waybill_admin::views::view as request;
 
 use crate::broker::{Broker, body};
+use crate::endpoint::{Endpoint, prefix_query};
 use crate::failure::Failure;
 use history::History;
 use reading::{Reading, Sample, drop_aliases};
@@ -77,14 +79,42 @@ impl Monitor {
         let (answer, cost) =
             broker.inspect(Explanation::request(request(&SummaryQuery {}))).await?;
         let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
-        let field = |name| answer.as_ref()?.ext.get(name).map(str::to_owned);
-        let (hosted_by, is_stalled) = (field(HOSTED_BY), field(STALLED).is_some());
+        let field = |name: &str| answer.as_ref()?.ext.get(name).map(str::to_owned);
         let explanation = answer.as_ref().and_then(Explanation::of).unwrap_or_default();
+        Ok(self.to_sample(summary, explanation, cost, field))
+    }
+
+    fn to_sample(
+        &self,
+        summary: Summary,
+        explanation: Explanation,
+        cost: Duration,
+        field: impl Fn(&str) -> Option<String>,
+    ) -> Sample {
+        let (hosted_by, is_stalled) = (field(HOSTED_BY), field(STALLED).is_some());
         let job_queues =
             field(JOB_QUEUES).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let loss = field(LOG_LOSS);
         let at = self.started.elapsed();
-        Ok(Sample { at, cost, summary, explanation, job_queues, hosted_by, is_stalled, loss })
+        Sample { at, cost, summary, explanation, job_queues, hosted_by, is_stalled, loss }
+    }
+
+    /// Like [`Self::sample`], through a sidecar. Its failure also stands in the snapshot.
+    pub(crate) async fn sample_through(&self, endpoint: Endpoint<'_>) -> Result<Duration, Failure> {
+        let overview = endpoint.get::<Overview>(&format!("overview?{}", prefix_query())).await;
+        let overview = overview.inspect_err(|failure| {
+            let sample = Err(failure.message().to_owned());
+            self.record(vec![Reading { address: endpoint.0.to_owned(), sample }]);
+        })?;
+        let mut readings = Vec::new();
+        for BrokerOverview { address, error, summary, explanation, fields } in overview.brokers {
+            let field = |name: &str| fields.get(name).cloned();
+            let micros = field(COST_MICROS).and_then(|micros| micros.parse().ok());
+            let cost = Duration::from_micros(micros.unwrap_or(0));
+            let sample = summary.map(|summary| self.to_sample(summary, explanation, cost, field));
+            readings.push(Reading { address, sample: sample.ok_or(error.unwrap_or_default()) });
+        }
+        Ok(self.record(readings))
     }
 
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.
@@ -97,7 +127,10 @@ impl Monitor {
             let sample = sample.map_err(|failure| failure.message().to_owned());
             Reading { address: broker.address.clone(), sample }
         });
-        let mut readings = join_all(reads).await;
+        self.record(join_all(reads).await)
+    }
+
+    fn record(&self, mut readings: Vec<Reading>) -> Duration {
         drop_aliases(&mut readings);
         let cost =
             readings.iter().flat_map(|reading| &reading.sample).map(|sample| sample.cost).max();

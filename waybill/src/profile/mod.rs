@@ -28,13 +28,17 @@ const NO_CONTEXT: &str = "-";
 const WORKER_ENDPOINT: &str = "WAYBILL_WORKER_ENDPOINT";
 const DEFAULT_BROKER: &str = "127.0.0.1:10911";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:8081";
+const NAMESPACE: &str = "WAYBILL_NAMESPACE";
+/// The id of `--endpoint` in the commands that otherwise work through the brokers.
+pub(crate) const ADMIN_ENDPOINT: &str = "admin_endpoint";
 /// The options that name one server.
-const ADDRESS_OPTIONS: [&str; 4] = ["broker", "endpoint", "namesrv", "direct"];
+const ADDRESS_OPTIONS: [&str; 5] = ["broker", "endpoint", ADMIN_ENDPOINT, "namesrv", "direct"];
 
 static CHOICE: OnceLock<Choice> = OnceLock::new();
 static SERVERS: OnceLock<Servers> = OnceLock::new();
 /// The addresses that the command acts on.
 static TARGET: OnceLock<String> = OnceLock::new();
+static CHOSEN_NAMESPACE: OnceLock<Option<String>> = OnceLock::new();
 
 /// The options that every command has.
 #[derive(Debug, Default, clap::Args)]
@@ -61,6 +65,14 @@ struct Servers {
     members: Vec<Member>,
     name_server: Option<String>,
     endpoint: Option<String>,
+    /// Whether the endpoint does the work of an administrative command.
+    is_through_endpoint: bool,
+}
+
+impl Servers {
+    fn through(endpoint: &str) -> Self {
+        Self { endpoint: Some(endpoint.to_owned()), is_through_endpoint: true, ..Self::default() }
+    }
 }
 
 /// A command's need for the endpoint, whose search can take time.
@@ -90,6 +102,7 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     }
     let address_option = ADDRESS_OPTIONS.into_iter().find(|id| is_given(id));
     if let (Some(option), Some(_)) = (address_option, &options.cluster) {
+        let option = if option == ADMIN_ENDPOINT { "endpoint" } else { option };
         return Err(Failure::usage(format!("--cluster cannot be combined with --{option}")));
     }
     let tls = has("tls").then(|| TlsOptions::from_arg_matches(command).ok()).flatten();
@@ -98,14 +111,27 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
         && !has("topic")
         && options.cluster.is_none()
         && options.context.is_none();
+    // The parsed value has lost the scheme of a URL.
+    let endpoint_option = ["endpoint", ADMIN_ENDPOINT].into_iter().find(|id| is_given(id));
+    let typed = endpoint_option.and_then(|id| command.get_raw(id)?.next_back()?.to_str());
+    let ignores_variables = options.context.is_some();
     let given = Settings {
         cluster: options.cluster,
-        endpoint: value("endpoint").filter(|_| is_given("endpoint")),
+        endpoint: typed.map(str::to_owned),
         ..tls.unwrap_or_default().settings()
     };
     let choice = choose(given, options.context, address_option.is_some())?;
     let Choice { context, settings } = CHOICE.get_or_init(|| choice);
-    if follows_worker
+    let names_brokers = match address_option {
+        Some(_) => endpoint_option.is_none(),
+        None => settings.cluster.is_some(),
+    };
+    if !names_brokers && !ignores_variables {
+        CHOSEN_NAMESPACE.get_or_init(|| settings::variable(NAMESPACE));
+    }
+    if let Some(endpoint) = value(ADMIN_ENDPOINT) {
+        SERVERS.get_or_init(|| Servers::through(&endpoint));
+    } else if follows_worker
         && settings.endpoint.is_none()
         && let Some(endpoint) = settings::variable(WORKER_ENDPOINT)
     {
@@ -116,7 +142,11 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
             false if matches.subcommand_name() == Some("context") => EndpointNeed::Shown,
             false => EndpointNeed::None,
         };
-        let found = find(settings, need, has("broker")).await;
+        let found = if !names_brokers && works_through_endpoint(matches) {
+            find_without_cluster(settings).await
+        } else {
+            find(settings, need, has("broker")).await
+        };
         let servers = found.map_err(|failure| match context {
             Some(name) => failure.after(&format!("context {name}")),
             None => failure,
@@ -125,7 +155,7 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     }
     TARGET.get_or_init(|| match address_option.and_then(value) {
         Some(address) => address,
-        None if has("endpoint") => endpoint().to_owned(),
+        None if has("endpoint") || admin_endpoint().is_some() => endpoint().to_owned(),
         None => brokers().join(", "),
     });
     Ok(())
@@ -150,7 +180,39 @@ fn choose(given: Settings, named: Option<String>, names_server: bool) -> Result<
         let current = contexts.current.as_deref().map(|name| contexts.get(name)).transpose()?;
         (contexts.current, variables.over(current.unwrap_or_default()))
     };
-    Ok(Choice { context, settings: given.over(below) })
+    Ok(Choice { context, settings: given.over(below).without_url()? })
+}
+
+/// Returns whether a command has [`ADMIN_ENDPOINT`], which clap tells only if it is given.
+fn works_through_endpoint(matches: &ArgMatches) -> bool {
+    let Some((noun, below)) = matches.subcommand() else { return false };
+    matches!(
+        (noun, below.subcommand_name()),
+        ("queue" | "schedule" | "top", _)
+            | ("job" | "message", Some("list" | "cancel" | "retry" | "run" | "redrive"))
+    )
+}
+
+/// Chooses the endpoint, unless its host has a broker at the usual port.
+///
+/// Scripts rely on that broker: it needs neither the sidecar nor its permissions, and the output of
+/// some commands has a part for each broker.
+async fn find_without_cluster(settings: &Settings) -> Result<Servers, Failure> {
+    let Some(endpoint) = settings.addresses()?.1 else {
+        let is_forwarded = !pairing::is_listening(DEFAULT_BROKER).await
+            && pairing::is_listening(DEFAULT_ENDPOINT).await;
+        return Ok(if is_forwarded {
+            Servers::through(DEFAULT_ENDPOINT)
+        } else {
+            Servers::default()
+        });
+    };
+    if pairing::has_usual_broker(&endpoint).await
+        && let Ok(servers) = find(settings, EndpointNeed::None, true).await
+    {
+        return Ok(servers);
+    }
+    Ok(Servers::through(&endpoint))
 }
 
 async fn find(settings: &Settings, need: EndpointNeed, all: bool) -> Result<Servers, Failure> {
@@ -174,6 +236,7 @@ async fn find(settings: &Settings, need: EndpointNeed, all: bool) -> Result<Serv
         endpoint,
         name_server: entrance.address().map(str::to_owned),
         members: if all { entrance.members().await } else { Vec::new() },
+        is_through_endpoint: false,
     })
 }
 
@@ -236,4 +299,19 @@ pub(crate) fn known_endpoint() -> Option<&'static str> {
 /// Returns the default of `--endpoint`.
 pub(crate) fn endpoint() -> &'static str {
     SERVERS.get().and_then(|servers| servers.endpoint.as_deref()).unwrap_or(DEFAULT_ENDPOINT)
+}
+
+/// Returns the endpoint, also if an option names it.
+pub(crate) fn sidecar() -> &'static str {
+    choice().and_then(|choice| choice.settings.endpoint.as_deref()).unwrap_or_else(endpoint)
+}
+
+/// Returns the endpoint if it does the work of this administrative command.
+pub(crate) fn admin_endpoint() -> Option<&'static str> {
+    SERVERS.get().filter(|servers| servers.is_through_endpoint)?.endpoint.as_deref()
+}
+
+/// Returns the libraries' namespace, unless the command is given brokers.
+pub(crate) fn namespace() -> Option<&'static str> {
+    CHOSEN_NAMESPACE.get()?.as_deref()
 }

@@ -9,11 +9,14 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use waybill_protocol::remoting::ClusterOutline;
 
+use crate::broker::CONNECT_TIMEOUT;
+
 const ENDPOINT_PORT: u16 = 8081;
 const BROKER_PORT: u16 = 10_911;
 const NAME_SERVER_PORT: u16 = 9_876;
 /// A firewall may leave a connection to a closed port unanswered.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const SECOND_PORT_WAIT: Duration = Duration::from_millis(200);
 
 /// Returns the address of another port at the same host.
 fn beside(address: &str, port: u16) -> String {
@@ -25,8 +28,28 @@ fn port(address: &str) -> Option<u16> {
 }
 
 /// Sends nothing, because the user's keys are not meant for a server that nobody named.
-async fn is_listening(address: &str) -> bool {
+pub(super) async fn is_listening(address: &str) -> bool {
     matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}
+
+/// Returns whether the usual port of a broker is open at the host of an endpoint.
+///
+/// A firewall or a Service leaves a closed port unanswered. A host that has accepted the connection
+/// to the endpoint has had the time to accept the other too.
+pub(super) async fn has_usual_broker(endpoint: &str) -> bool {
+    let address = usual_broker(endpoint);
+    let has_had_time = async {
+        if !is_listening(endpoint).await {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(SECOND_PORT_WAIT).await;
+    };
+    tokio::select! {
+        biased;
+        connection = TcpStream::connect(&address) => connection.is_ok(),
+        () = has_had_time => false,
+        () = tokio::time::sleep(CONNECT_TIMEOUT) => false,
+    }
 }
 
 /// Returns the usual address of a broker at the host of `address`.

@@ -72,6 +72,20 @@ impl Settings {
         self.cluster.is_some() || self.endpoint.is_some()
     }
 
+    /// Turns an endpoint that is a URL into an address. With `https`, its certificate is verified.
+    pub(super) fn without_url(mut self) -> Result<Self, Failure> {
+        let Some(url) = &self.endpoint else { return Ok(self) };
+        // Only the commands that use an invalid endpoint report it.
+        let Ok(address) = address::parse_endpoint(url) else { return Ok(self) };
+        if url.starts_with("https://") && self.tls_ca.is_none() {
+            let missing =
+                || Failure::usage("the system has no certificate authorities").hint(TLS_CA);
+            self.tls_ca = Some(waybill_ops::key_files::system_bundle().ok_or_else(missing)?);
+        }
+        self.endpoint = Some(address);
+        Ok(self)
+    }
+
     pub(super) fn keys_only(self) -> Self {
         Self { access_key: self.access_key, secret_key: self.secret_key, ..Self::default() }
     }

@@ -392,6 +392,9 @@ impl Args {
                 config.enable_batch_ack |= !is_set("enableBatchAck");
                 config.enable_batch_change_invisible_time |=
                     !is_set("enableBatchChangeInvisibleTime");
+                // Whoever reaches this port can then reach the broker's too.
+                config.queue_management_enabled |=
+                    !is_set("queueManagementEnabled") && clients.ip().is_loopback();
                 if let Some(announced) = &announced {
                     announced.adjust_sidecar(config, is_set);
                 }

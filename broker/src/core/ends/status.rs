@@ -29,6 +29,7 @@ impl EndRecords {
             Source::Letter => letter,
             Source::None => None,
         };
+        let details = details.map(add_start);
         let Some(known) = known else { return details };
         if let Some(mut record) = details {
             let JobStatus { queue_id, offset, position, stored_at, .. } = known;
@@ -75,4 +76,11 @@ fn add_letter(record: Option<JobRecord>, letter: Option<JobRecord>) -> Option<Jo
         record.status.error = record.status.error.take().or(letter.error);
     }
     Some(record)
+}
+
+/// A job that was cancelled or has timed out has the start of its last attempt only in its history.
+fn add_start(mut record: JobRecord) -> JobRecord {
+    let last_start = record.history.last().map(|attempt| attempt.started_at);
+    record.status.started_at = record.status.started_at.or(last_start);
+    record
 }

@@ -1,8 +1,8 @@
 //! Finds and creates the two parts of a job queue, and gives it the settings that code states.
 
 use waybill_protocol::internal::job_queue::{
-    Definition, Intent, Parts, Settings, SettingsVersion, SharedChange, StatedSettings, check_name,
-    is_queue_group, stated_by_code,
+    Ceilings, Definition, Intent, Parts, Settings, SettingsVersion, SharedChange, StatedSettings,
+    check_name, is_queue_group, stated_by_code,
 };
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
@@ -20,7 +20,9 @@ impl Manager {
         });
         let topics_max = config.auto_create_topic_max;
         let latest = group.as_ref().map(|group| group.versions.latest());
+        let (jobs, bytes) = config.ceilings(name);
         Parts {
+            ceilings: Ceilings::new(jobs, bytes),
             settings_version: Some(latest.unwrap_or_default()),
             topic: catalog.topic(name).map(|topic| topic.config.clone()),
             group: group.map(|group| group.config.clone()),

@@ -66,7 +66,7 @@ pub(crate) async fn create_all(broker: &Broker, command: &Command) -> HandlerRes
 }
 
 /// Returns the settings for a request, whose attributes are changes: `+key` or `-key`.
-fn apply_entry(
+pub(crate) fn apply_entry(
     old: Option<&SubscriptionGroupConfig>,
     entry: &SubscriptionGroupConfig,
 ) -> SubscriptionGroupConfig {

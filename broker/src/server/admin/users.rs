@@ -158,5 +158,7 @@ fn action_name(action: Action) -> &'static str {
     match action {
         Action::Pub => "Pub",
         Action::Sub => "Sub",
+        // The nearest of RocketMQ's actions.
+        Action::Manage => "Update",
     }
 }

@@ -116,6 +116,21 @@ class Channel(ABC):
 
         self._settings = dict((await self.repeat(call, self.timeout))["settings"])
 
+    async def manage(self, verb: str) -> None:
+        """Pauses or resumes the queue."""
+        path = f"queues/{self.queue.name}/{verb}"
+        await self.repeat(lambda: self.transport.call("POST", path, b"{}"), self.timeout)
+
+    async def delete(self) -> None:
+        """Deletes the queue. One that is missing counts as deleted, so a retry is safe."""
+        path = f"queues/{self.queue.name}"
+        try:
+            await self.repeat(lambda: self.transport.call("DELETE", path, b"{}"), self.timeout)
+        except Rejected as error:
+            if error.code != "QUEUE_NOT_FOUND":
+                raise
+        self._settings = None
+
     async def send(self, message: Fields, waits_for_room: bool = True) -> str:
         """Stores a job once, and returns its id. It adds to the message."""
         has_key = "messageId" in message or "uniqueKey" in message

@@ -323,6 +323,30 @@ class Queue:
         """Like `update`, for asyncio."""
         await self._channel(False).update(to_fields(settings))
 
+    def pause(self) -> None:
+        """Lets no further job start. Like `resume` and `delete`, it needs the permission MANAGE."""
+        block(self._channel(True).manage("pause"))
+
+    async def apause(self) -> None:
+        """Like `pause`, for asyncio."""
+        await self._channel(False).manage("pause")
+
+    def resume(self) -> None:
+        """Lets jobs start again."""
+        block(self._channel(True).manage("resume"))
+
+    async def aresume(self) -> None:
+        """Like `resume`, for asyncio."""
+        await self._channel(False).manage("resume")
+
+    def delete(self) -> None:
+        """Deletes the queue with all its jobs and results, if it exists."""
+        block(self._channel(True).delete())
+
+    async def adelete(self) -> None:
+        """Like `delete`, for asyncio."""
+        await self._channel(False).delete()
+
     def counts(self) -> dict[str, int]:
         """Returns the number of jobs in each state. Snoozed jobs count as `retrying`."""
         return block(_manage.counts(self._channel(True)))

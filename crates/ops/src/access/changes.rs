@@ -52,7 +52,7 @@ fn gains(old: &User, new: &User) -> bool {
     let resources = old.permissions.iter().chain(&new.permissions).filter_map(|one| {
         one.topic.as_deref().map(Resource::Topic).or(one.group.as_deref().map(Resource::Group))
     });
-    let actions: [&'static [Action]; 2] = [&[Action::Pub], &[Action::Sub]];
+    let actions: [&'static [Action]; 3] = [&[Action::Pub], &[Action::Sub], &[Action::Manage]];
     let needs = resources.flat_map(|resource| actions.map(|any_of| Need::new(resource, any_of)));
     let mut needs = needs.chain([Need::SUPER_USER]).flat_map(|need| [need, need.to_read()]);
     let is_gained = |need| new.may(need) && !old.may(need);

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::directory::Directory;
 use super::metrics::{self, Metrics};
+use super::rules::permit;
 use super::{
     AccessError, Action, CallSignature, ManagedUsers, Need, Origin, Resource, User, Users,
 };
@@ -135,6 +136,33 @@ impl Access {
         };
         self.metrics.refused(&refusal);
         Err(refusal)
+    }
+
+    /// Checks permissions even while authorization is off. Without users, nobody has any.
+    ///
+    /// # Errors
+    /// The first missing permission.
+    pub fn require<'a>(
+        &self,
+        caller: &CallerIdentity,
+        needs: impl IntoIterator<Item = Need<'a>>,
+    ) -> Result<(), AccessError> {
+        let key = caller.access_key().ok_or(AccessError::Unsigned)?;
+        let users = self.users_for(key).ok_or(AccessError::Unsigned)?;
+        let user = users.get(key).ok_or(AccessError::UnknownAccessKey)?;
+        match needs.into_iter().find(|need| !user.may(*need)) {
+            Some(need) => Err(forbidden(user, need)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a rule of the caller grants a permission, which being a super user does not.
+    #[must_use]
+    pub fn is_granted(&self, caller: &CallerIdentity, need: Need<'_>) -> bool {
+        let Some(key) = caller.access_key() else { return false };
+        let users = self.users_for(key);
+        let user = users.as_ref().and_then(|users| users.get(key));
+        user.is_some_and(|user| user.may(need) && permit(&user.permissions, need))
     }
 
     pub(super) fn authorizes(&self) -> bool {
@@ -326,6 +354,9 @@ fn forbidden(user: &User, need: Need<'_>) -> AccessError {
     let what = match (resource, any_of) {
         _ if user.read_only && !only_reads => "make this call, because it is read-only".to_owned(),
         (_, []) => "administer a broker, which needs superUser".to_owned(),
+        (Resource::Topic(queue), [Action::Manage]) => {
+            format!("manage the job queue {queue}, which needs MANAGE on its topic, or superUser")
+        }
         (_, [Action::Pub]) => format!("send to {resource}"),
         (Resource::Group(_), _) => format!("consume in {resource}"),
         (_, [Action::Sub]) => format!("consume {resource}"),

@@ -33,6 +33,8 @@ pub enum Operation {
     Dismiss,
     /// Create a job queue by its first use, and change the settings that are left to code.
     CreateQueue,
+    /// Create, change, pause and delete a job queue.
+    ManageQueue,
     /// Change topics, groups, users and brokers.
     Administer,
 }
@@ -52,6 +54,7 @@ impl Operation {
             Self::Send => [Some(sending(topic)), None, None],
             Self::ChangeJobs => [Some(on_topic), Some(on_group), None],
             Self::RunJobs | Self::CreateQueue => [on_topic, on_group, sending(topic)].map(Some),
+            Self::ManageQueue => [managing(topic), on_topic, on_group].map(Some),
             Self::Redrive => [on_topic, on_group, on_letters].map(Some),
             Self::Dismiss => [Some(on_group), Some(on_letters), None],
             Self::Administer => [Some(Need::SUPER_USER), None, None],
@@ -89,6 +92,12 @@ pub fn reading(topic: &str) -> Need<'_> {
 #[inline]
 pub fn sending(topic: &str) -> Need<'_> {
     Need::new(Resource::Topic(topic), &[Action::Pub])
+}
+
+/// Returns the permission to manage a job queue, which also takes those to work on it.
+#[must_use]
+pub fn managing(queue: &str) -> Need<'_> {
+    Need::new(Resource::Topic(queue), &[Action::Manage])
 }
 
 /// Returns the permission to consume in a group.

@@ -15,6 +15,8 @@ pub enum Action {
     Pub,
     /// Consume from a topic, or as a member of a group.
     Sub,
+    /// Create, change, pause and delete the job queue that has the topic's name.
+    Manage,
 }
 
 /// The target of an action.
@@ -130,7 +132,7 @@ impl Permission {
         }
         match (is_group, self.actions.as_slice()) {
             (false, []) => Some("a topic needs actions: PUB, SUB or both"),
-            (true, actions) if actions.contains(&Action::Pub) => {
+            (true, actions) if actions.iter().any(|action| *action != Action::Sub) => {
                 Some("a group has no action but SUB")
             }
             _ => None,

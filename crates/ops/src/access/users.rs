@@ -6,7 +6,7 @@ use crate::config::{Change, Invalid, Validate};
 use serde::Deserialize;
 
 use super::AccessError;
-use super::rules::{Need, Permission, permit};
+use super::rules::{Action, Need, Permission, permit};
 use super::secret::SecretKey;
 use super::signature::{ACCESS_KEY_BYTES, CallSignature};
 
@@ -48,6 +48,11 @@ impl User {
     pub(super) fn may_if(&self, authorizes: bool, need: Need<'_>) -> bool {
         (need.only_reads || !self.read_only)
             && (!authorizes || self.super_user || permit(&self.permissions, need))
+    }
+
+    /// Whether any of the user's permissions has MANAGE.
+    pub(super) fn manages_queues(&self) -> bool {
+        self.permissions.iter().any(|permission| permission.actions.contains(&Action::Manage))
     }
 
     /// Returns a value that changes with the keys that admit the user.

@@ -144,6 +144,9 @@ pub struct JobChange {
     /// The state, as in a status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// An SQL92 condition on the properties.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql: Option<String>,
     /// True selects all jobs, instead of any condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub all: Option<bool>,
@@ -155,6 +158,29 @@ pub struct JobChange {
     pub cursor: Option<String>,
 }
 
+impl From<&jobs::JobFilter> for JobChange {
+    /// States the conditions of a filter, and nothing else.
+    fn from(filter: &jobs::JobFilter) -> Self {
+        // Every field is named, because a condition that is left out would select more jobs.
+        let jobs::JobFilter { selection, state, error, cause, since_ms, until_ms, reader: _ } =
+            filter.clone();
+        let time = |time_ms: i64| u64::try_from(time_ms).unwrap_or(0);
+        Self {
+            id: selection.id,
+            key: selection.key,
+            tag: selection.tags,
+            tenant: selection.tenant,
+            sql: selection.sql,
+            error,
+            cause,
+            since: since_ms.map(time),
+            until: until_ms.map(time),
+            state: state.map(|state| state.word().to_owned()),
+            ..Self::default()
+        }
+    }
+}
+
 /// The jobs that one call has changed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -162,6 +188,14 @@ pub struct ChangeAnswer {
     /// Their number.
     #[schemars(extend("format" = "int64"))]
     pub jobs: u64,
+    /// The number of those that were running, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub running: Option<u64>,
+    /// The number of those that were scheduled, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "int64"))]
+    pub scheduled: Option<u64>,
     /// The ids of up to ten.
     pub examples: Vec<String>,
     /// The number of selected dead letters that cannot be redriven.
@@ -208,6 +242,28 @@ impl From<Unavailable> for UnavailableBroker {
 impl From<tallies::JobGroup> for JobGroup {
     fn from(tallies::JobGroup { name, counts }: tallies::JobGroup) -> Self {
         Self { name, counts: counts.into() }
+    }
+}
+
+impl From<JobCounts> for jobs::JobCounts {
+    fn from(counts: JobCounts) -> Self {
+        let JobCounts {
+            scheduled,
+            waiting,
+            running,
+            retrying,
+            succeeded,
+            failed,
+            cancelled,
+            expired,
+        } = counts;
+        Self { scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired }
+    }
+}
+
+impl From<UnavailableBroker> for Unavailable {
+    fn from(UnavailableBroker { broker, message }: UnavailableBroker) -> Self {
+        Self { broker, message }
     }
 }
 

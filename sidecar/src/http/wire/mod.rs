@@ -10,6 +10,7 @@ mod lenient;
 mod messages;
 mod output;
 mod progress;
+mod queue_admin;
 mod queues;
 mod read;
 mod received;
@@ -31,13 +32,18 @@ pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
 pub use self::output::{OutputAnswer, OutputPart, WriteOutput};
+pub use self::queue_admin::{
+    BrokerOverview, FoundTopic, ManagedQueue, Overview, QueueDeletion, QueueEdit, QueueHome,
+    QueueList, QueueMove, QueuePause,
+};
 pub use self::queues::{
-    API_LEVEL, OpenedQueue, Queue, QueueChanges, QueueSettings, SettingDifference, UpdatedQueue,
+    API_LEVEL, OpenedQueue, Queue, QueueChanges, QueueSettings, QueueWorker, SettingDifference,
+    UpdatedQueue,
 };
 pub use self::read::{ReadAnswer, ReadMessage};
 pub use self::schedules::{
-    DeclarationAnswer, DeclaredSchedule, DeclaredSchedules, OldTick, Schedule, ScheduleDeletion,
-    ScheduleList, ScheduleRun, ScheduleSettings, ScheduledJob,
+    ChangedSchedule, DeclarationAnswer, DeclaredSchedule, DeclaredSchedules, OldTick, Schedule,
+    ScheduleDeletion, ScheduleList, ScheduleRun, ScheduleSettings, ScheduledJob,
 };
 pub use self::sessions::{CloseQueues, OpenSession, ReceiveFromQueues};
 

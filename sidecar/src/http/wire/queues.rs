@@ -1,11 +1,15 @@
 //! The bodies of the calls about job queues.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
-use waybill_protocol::internal::job_queue::{FIELDS, Kind, Settings};
+use waybill_admin::queues::{BrokerView, CountedQueue};
+use waybill_protocol::blocked::ReasonCount;
+use waybill_protocol::internal::job_queue::{FIELDS, Kind, Settings, held_tenants};
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::{JobCounts, UnavailableBroker};
 
@@ -15,6 +19,13 @@ pub const API_LEVEL: u32 = 1;
 /// The settings of a job queue.
 #[derive(Debug, Default, Serialize)]
 pub struct QueueSettings(pub Settings);
+
+/// Reads a response. It leaves out the settings that only a later release knows.
+impl<'de> Deserialize<'de> for QueueSettings {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self(Settings::reported(BTreeMap::deserialize(deserializer)?)))
+    }
+}
 
 impl JsonSchema for QueueSettings {
     fn schema_name() -> Cow<'static, str> {
@@ -112,7 +123,7 @@ pub struct SettingDifference {
 }
 
 /// A job queue with the number of its jobs.
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct Queue {
     /// Its name.
     pub name: String,
@@ -120,6 +131,9 @@ pub struct Queue {
     pub paused: bool,
     /// The effective settings.
     pub settings: QueueSettings,
+    /// The tenants whose jobs are held, if any.
+    #[serde(rename = "heldTenants", skip_serializing_if = "Option::is_none")]
+    pub held_tenants: Option<Vec<String>>,
     /// The broker at which it lives. Without one, it is spread over all brokers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
@@ -134,4 +148,62 @@ pub struct Queue {
     /// The brokers whose jobs are not counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<Vec<UnavailableBroker>>,
+    /// The administrator's ceilings, by the names of the settings that cannot lift them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceilings: Option<BTreeMap<String, u64>>,
+    /// In a list or with `include`, true if its brokers have different settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub differs: Option<bool>,
+    /// With `include=workers`, its workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workers: Option<Vec<QueueWorker>>,
+    /// With `include=reasons`, the number of jobs that wait for each reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<Map<String, Value>>>")]
+    pub reasons: Option<Vec<ReasonCount>>,
+    /// With `include=views`, each broker's data for the `waybill` command, in an internal form.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<Map<String, Value>>>")]
+    pub views: Option<Vec<BrokerView>>,
+}
+
+/// Returns the tenants that a queue holds, unless there is none.
+pub(super) fn held(group: &SubscriptionGroupConfig) -> Option<Vec<String>> {
+    let tenants = Vec::from_iter(held_tenants(&group.attributes).map(str::to_owned));
+    Some(tenants).filter(|tenants| !tenants.is_empty())
+}
+
+impl From<CountedQueue> for Queue {
+    fn from(queue: CountedQueue) -> Self {
+        let leaving = Vec::from_iter(queue.placement.leaving);
+        Self {
+            paused: !queue.group.consume_enable,
+            held_tenants: held(&queue.group),
+            settings: QueueSettings(Settings::of(&queue.group)),
+            name: queue.group.group_name,
+            home: queue.placement.home,
+            moving_from: Some(leaving).filter(|brokers| !brokers.is_empty()),
+            counts: queue.counts.into(),
+            approximate: if queue.approximate { Some(true) } else { None },
+            ceilings: Some(queue.ceilings.0).filter(|ceilings| !ceilings.is_empty()),
+            differs: if queue.differs { Some(true) } else { None },
+            views: Some(queue.views).filter(|views| !views.is_empty()),
+            ..Self::default()
+        }
+    }
+}
+
+/// A worker of a job queue.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct QueueWorker {
+    /// Its name, as in a job's status.
+    pub id: String,
+    /// False if it has left or is lost, but still has jobs.
+    pub connected: bool,
+    /// The jobs that it has.
+    #[schemars(extend("format" = "int64"))]
+    pub running: u64,
+    /// The jobs that it can run at once, if it has a limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<usize>,
 }

@@ -8,7 +8,7 @@ use waybill_protocol::job::JobState;
 use super::Message;
 
 /// When a schedule sends which job.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ScheduleSettings {
     /// Minute, hour, day, month and weekday.
@@ -72,7 +72,7 @@ pub struct DeclarationAnswer {
 }
 
 /// A schedule of a job queue.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
     /// Its name.
@@ -103,10 +103,24 @@ pub struct Schedule {
     /// Why it is late.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Another job queue that gets its jobs, with any namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sends_to: Option<String>,
+}
+
+/// A schedule after a change.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ChangedSchedule {
+    /// The schedule.
+    #[serde(flatten)]
+    pub schedule: Schedule,
+    /// True if it was already as the call wants it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchanged: Option<bool>,
 }
 
 /// A job that a schedule has sent.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduledJob {
     /// Its id.
@@ -120,7 +134,7 @@ pub struct ScheduledJob {
 }
 
 /// A page of schedules.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduleList {
     /// The schedules, by name.
     pub schedules: Vec<Schedule>,
@@ -130,7 +144,7 @@ pub struct ScheduleList {
 }
 
 /// A request for one more job of a schedule.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ScheduleRun {
     /// The id of the job, with which a repetition of the call sends no second one.
@@ -138,7 +152,7 @@ pub struct ScheduleRun {
 }
 
 /// The result of a deletion.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduleDeletion {
     /// False if there was no such schedule.
     pub deleted: bool,

@@ -1,13 +1,14 @@
 //! `waybill group create`, `update`, `pause` and `resume`.
 
-use waybill_admin::{cluster, groups};
+use waybill_admin::{cluster, groups, queues};
 use waybill_ops::text::printable;
-use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::job_queue::{Parts, SettingsVersion, SharedChange, is_queue_group};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::{CreateArgs, Group, GroupArgs, NameArgs, missing, work_limit};
 use crate::broker::Broker;
 use crate::commands::consent::{on_brokers, partly};
+use crate::commands::queue::is_for_cluster;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -122,8 +123,15 @@ impl<'a> Change<'a> {
                 (existing, _) => steps.push((broker, existing, wanted)),
             }
         }
+        let mut version = None;
+        if is_for_cluster() && model.as_ref().is_some_and(|group| is_queue_group(&group.attributes))
+        {
+            version = next_version(brokers, name).await?;
+        }
+        let shared = version.map(|version| SharedChange { version, ..SharedChange::default() });
         for (done, (broker, existing, wanted)) in steps.iter().enumerate() {
-            let put = broker.ask(groups::put(existing.as_ref(), wanted)).await;
+            let put =
+                broker.ask(groups::put_shared(existing.as_ref(), wanted, shared.as_ref())).await;
             put.map_err(|failure| partly(failure, done, steps.len()))?;
         }
         let is_new = steps.iter().all(|(_, existing, _)| existing.is_none());
@@ -164,6 +172,16 @@ impl<'a> Change<'a> {
             Self::Create(_) | Self::Update(_) => format!("{done}: {}", group.settings()),
         }
     }
+}
+
+/// Without a version, a broker that joins or returns could bring back an earlier change of
+/// `waybill queue`.
+async fn next_version(brokers: &[Broker], queue: &str) -> Result<Option<SettingsVersion>, Failure> {
+    let mut found = Vec::new();
+    for broker in brokers {
+        found.push(broker.ask(queues::find(queue).if_supported()).await?.unwrap_or_default());
+    }
+    Ok(Parts::join(&found).next_version(waybill_ops::clock::now_ms()))
 }
 
 impl CreateArgs {

@@ -4,15 +4,15 @@ use clap::ArgGroup;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use serde_json::json;
-use waybill_admin::jobs::{Counted, Jobs, JobsError, Tallied, Unavailable};
+use waybill_admin::jobs::{Counted, Jobs, Tallied, Unavailable};
 use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::internal::tallies::{Grouping, JobGroup};
 use waybill_protocol::job::{JobRecord, JobState, JobStatus};
 use waybill_protocol::remoting::JobSelection;
 
 use super::{Cluster, state_parser, states};
-use crate::broker::Address;
 use crate::commands::message::progress_text;
+use crate::endpoint::{self, Endpoint, Servers};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, readable, terminal, timestamp};
@@ -25,7 +25,7 @@ const NAME_COLUMNS: usize = 40;
 #[command(group = ArgGroup::new("rows").args(["state", "by"]).multiple(true))]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    address: Address,
+    address: Servers,
     /// The topic of the jobs
     #[arg(long, value_parser = names::topic)]
     topic: String,
@@ -83,29 +83,22 @@ impl ListArgs {
         let cluster = Cluster::new(&self.address);
         let jobs = Jobs { brokers: &cluster, group: &self.group, topic: &self.topic };
         let unavailable = if let Some(by) = self.by {
-            let tallied = jobs.tally(&self.filter(), self.by, self.max as usize).await;
-            let tallied = tallied.map_err(|error| cluster.failure(error))?;
+            let tallied = self.tally(&cluster, jobs).await?;
             print_groups(by, &tallied, format)?;
             tallied.counted.unavailable
         } else if let Some(state) = self.state {
-            let page = self.page(jobs).await.map_err(|error| cluster.failure(error))?;
+            let page = self.page(&cluster, jobs).await?;
             output::print(format, &page, |page| table(state, page))?;
             if let Some(next) = &page.next {
                 output::progress(format, &format!("for more, raise --max or add --cursor {next}"));
             }
             page.unavailable
         } else {
-            let tallied = jobs.tally(&self.filter(), None, 0).await;
-            let counted = tallied.map_err(|error| cluster.failure(error))?.counted;
+            let counted = self.tally(&cluster, jobs).await?.counted;
             print_counts(&counted, format)?;
             counted.unavailable
         };
-        if unavailable.is_empty() {
-            return Ok(());
-        }
-        let brokers = Vec::from_iter(unavailable.iter().map(ToString::to_string)).join("; ");
-        Err(Failure::unavailable(format!("the output lacks the jobs of {brokers}"))
-            .hint("the same command when all brokers answer"))
+        endpoint::require_all(&unavailable, "the output lacks")
     }
 
     fn filter(&self) -> JobFilter {
@@ -126,14 +119,34 @@ impl ListArgs {
         }
     }
 
+    async fn tally(&self, cluster: &Cluster, jobs: Jobs<'_>) -> Result<Tallied, Failure> {
+        let filter = self.filter();
+        let max = self.max as usize;
+        match Endpoint::chosen() {
+            Some(endpoint) => {
+                endpoint.count_jobs((jobs.group, jobs.topic), &filter, self.by, max).await
+            }
+            None => jobs.tally(&filter, self.by, max).await.map_err(|error| cluster.failure(error)),
+        }
+    }
+
     /// Searches until it has `--max` jobs, or there are no more.
-    async fn page(&self, jobs: Jobs<'_>) -> Result<Page, JobsError> {
+    async fn page(&self, cluster: &Cluster, jobs: Jobs<'_>) -> Result<Page, Failure> {
         let filter = self.filter();
         let mut page =
             Page { jobs: Vec::new(), next: self.cursor.clone(), unavailable: Vec::new() };
         loop {
             let rest = self.max as usize - page.jobs.len();
-            let part = jobs.list(&filter, rest, page.next.as_deref()).await?;
+            let cursor = page.next.as_deref();
+            let part = match Endpoint::chosen() {
+                Some(endpoint) => {
+                    endpoint.list_jobs((jobs.group, jobs.topic), &filter, rest, cursor).await?
+                }
+                None => jobs
+                    .list(&filter, rest, cursor)
+                    .await
+                    .map_err(|error| cluster.failure(error))?,
+            };
             let is_last = part.next.is_none() || part.jobs.len() >= rest;
             page.jobs.extend(part.jobs.into_iter().map(|(_, job)| job));
             // A broker that is back goes on from its own cursor, so only the last outage counts.

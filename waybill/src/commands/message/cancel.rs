@@ -1,16 +1,17 @@
 //! `waybill message cancel`: finishes delayed, waiting or running jobs for one group.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use waybill_admin::search::{self, Job, Term};
 use waybill_ops::text::printable;
 use waybill_protocol::internal::jobs::JobAction;
-use waybill_protocol::job::{JobName, JobStatus};
+use waybill_protocol::job::{JobName, JobState, JobStatus};
 
 use super::selection::{Selection, Tally};
 use crate::broker::Broker;
 use crate::commands::consent::Consent;
+use crate::endpoint::Endpoint;
 use crate::failure::{Cause, Failure};
-use crate::output::Format;
+use crate::output::{self, Format};
 
 /// A consumer keeps a job in its buffer or at work, whatever becomes of the lease.
 const MAY_RUN: &str =
@@ -27,6 +28,9 @@ pub(crate) struct CancelArgs {
 pub(super) async fn run(mut args: CancelArgs, format: Format) -> Result<(), Failure> {
     if !args.jobs.names_one() {
         return args.cancel_many(format).await;
+    }
+    if let Some(endpoint) = Endpoint::chosen() {
+        return args.cancel_through(endpoint, format).await;
     }
     if args.jobs.queue.is_some() {
         args.jobs.address.needs_one("--queue")?;
@@ -58,6 +62,26 @@ fn may_have_moved(failure: &Failure) -> bool {
     failure.is_absence() || failure.is(&Cause::WrongState)
 }
 
+/// Returns what a broker answers to the cancellation of a job that had this status.
+fn as_cancelled(job: JobStatus, dry_run: bool) -> Result<Value, Failure> {
+    let id = &job.message_id;
+    if job.state.has_ended() {
+        return Err(Failure::failed(format!("job {id} has already ended: {}", job.state.word())));
+    }
+    if job.other_unfinished > 0 {
+        return Err(
+            Failure::failed(format!("several jobs have this key, such as {id}")).hint("--id")
+        );
+    }
+    let holder = if job.state == JobState::Running { job.worker } else { None };
+    let mut cancelled =
+        json!({"messageId": id, "queueId": job.queue_id, "offset": job.offset, "holder": holder});
+    if job.state == JobState::Scheduled {
+        cancelled["due"] = json!(job.next_at);
+    }
+    Ok(json!({"cancelled": [cancelled], "dryRun": dry_run}))
+}
+
 impl CancelArgs {
     /// Cancels the job without printing, and returns the report, and whether selected jobs may
     /// have moved to another broker.
@@ -71,10 +95,7 @@ impl CancelArgs {
 
     async fn cancel_many(&self, format: Format) -> Result<(), Failure> {
         let Self { jobs, consent } = self;
-        let walk = async |dry_run| {
-            let cancel = async |at: &Broker| jobs.walk(at, JobAction::Cancel, dry_run).await;
-            jobs.address.each(cancel).await
-        };
+        let walk = async |dry_run| jobs.walk_all(JobAction::Cancel, dry_run, Ok).await;
         if consent.asks(format) {
             let previews = walk(true).await?;
             previews.outcome?;
@@ -95,6 +116,26 @@ impl CancelArgs {
             }
         }
         tallies.print(format, Tally::TOTALS, |tally| self.summary(tally))
+    }
+
+    async fn cancel_through(&self, endpoint: Endpoint<'_>, format: Format) -> Result<(), Failure> {
+        let name = match (&self.jobs.id, &self.jobs.key) {
+            (Some(id), _) => JobName::Id(id),
+            (None, Some(key)) => JobName::Key(key),
+            (None, None) => return Err(crate::endpoint::offset_refusal()),
+        };
+        let cancel = async |dry_run| {
+            as_cancelled(
+                endpoint.cancel_job(self.jobs.names(), name, dry_run).await?.status,
+                dry_run,
+            )
+        };
+        if self.consent.asks(format) {
+            let preview = self.text(&cancel(true).await?, true);
+            self.consent.ask(format, &format!("{preview}Cancel it?")).await?;
+        }
+        let dry_run = self.consent.dry_run;
+        output::print(format, &cancel(dry_run).await?, |answer| self.text(answer, dry_run))
     }
 
     fn summary(&self, tally: &Tally) -> String {

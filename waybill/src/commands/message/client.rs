@@ -15,7 +15,7 @@ pub(crate) struct Endpoint {
     /// Address of a Waybill sidecar or an Apache proxy. If it requires credentials, set
     /// WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY in the environment
     #[arg(long, value_name = "HOST:PORT", default_value = crate::profile::endpoint())]
-    #[arg(value_parser = address::parse)]
+    #[arg(value_parser = address::parse_endpoint)]
     pub(crate) endpoint: String,
     // The client gets these through the profile.
     #[command(flatten)]

@@ -6,7 +6,8 @@ use waybill_admin::messages::{self, Redrive};
 use waybill_protocol::remoting::admin::RedrivenMessage;
 
 use super::redrive_jobs::{self, Conditions};
-use crate::broker::{Address, Broker};
+use crate::broker::Broker;
+use crate::endpoint::{Endpoint, Servers};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
@@ -19,7 +20,7 @@ const SELECTORS: [&str; 8] = ["ids", "all", "max", "key", "tag", "tenant", "erro
 #[command(group = ArgGroup::new("which").args(SELECTORS).required(true).multiple(true))]
 pub(crate) struct RedriveArgs {
     #[command(flatten)]
-    pub(super) address: Address,
+    pub(super) address: Servers,
     /// The consumer group whose dead letters to redrive
     #[arg(long, value_parser = names::group)]
     pub(super) group: String,
@@ -36,7 +37,7 @@ pub(crate) struct RedriveArgs {
     all: bool,
     /// Redrive at most this many, broker by broker and oldest first
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    max: Option<u64>,
+    pub(super) max: Option<u64>,
     /// List the dead letters without redriving them
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -57,6 +58,9 @@ struct RedriveReport {
 pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure> {
     if let Some(topic) = &args.topic {
         return redrive_jobs::run(&args, topic, format).await;
+    }
+    if let Some(endpoint) = Endpoint::chosen() {
+        return redrive_jobs::run_for_queue(endpoint, args, format).await;
     }
     let (brokers, mut done) = (args.address.brokers(), args.empty_report());
     for broker in crate::commands::group::brokers_with(&brokers, &args.group).await? {

@@ -1,16 +1,21 @@
 //! `waybill message redrive --topic`: redrives selected jobs with the permissions of a worker.
 
+use std::collections::BTreeSet;
+
 use clap::builder::NonEmptyStringValueParser;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use waybill_ops::text::printable;
 use waybill_protocol::internal::jobs::{ChangedJobs, JobAction, JobFilter};
-use waybill_protocol::job::JobState;
+use waybill_protocol::job::{JobState, LIST_MAX};
 use waybill_protocol::remoting::JobSelection;
 
 use super::redrive::RedriveArgs;
 use super::selection::{Tally, change_all};
-use crate::broker::Broker;
+use crate::broker::{Broker, Results};
+use crate::client::segment;
 use crate::commands::job::state_parser;
+use crate::endpoint::{self, Endpoint};
 use crate::failure::Failure;
 use crate::output::{self, Format, quote};
 use crate::timestamp;
@@ -46,16 +51,14 @@ pub(super) struct Conditions {
 }
 
 pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Result<(), Failure> {
-    let results = args.address.each(async |broker| redrive(args, topic, broker).await).await?;
+    let results = match Endpoint::chosen() {
+        Some(endpoint) => redrive_through(endpoint, args, topic).await?,
+        None => args.address.each(async |broker| redrive(args, topic, broker).await).await?,
+    };
     let mut total = ChangedJobs::default();
     results.found.iter().for_each(|(_, part)| total.add(part));
-    let ChangedJobs { selected, refused, refusals, .. } = &total;
-    let refusals = refusals.iter().map(|(id, reason)| json!({"messageId": id, "reason": reason}));
-    let printed = json!({
-        "jobs": selected.jobs, "examples": selected.examples, "dryRun": args.dry_run,
-        "refused": refused, "refusals": Vec::from_iter(refusals),
-    });
-    output::print(format, &printed, |_json| text(args, &total))?;
+    print(args, &total, format)?;
+    let ChangedJobs { selected, refused, .. } = &total;
     results.outcome?;
     if *refused > 0 {
         let jobs = output::counted(*refused, "job", "jobs");
@@ -68,6 +71,67 @@ pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Resu
         return Err(Failure::failed(reason).hint(list));
     }
     Ok(())
+}
+
+/// Redrives without `--topic`, which the endpoint can do for a job queue.
+pub(super) async fn run_for_queue(
+    endpoint: Endpoint<'_>,
+    mut args: RedriveArgs,
+    format: Format,
+) -> Result<(), Failure> {
+    let queue = args.group.clone();
+    let found = endpoint.get::<IgnoredAny>(&format!("queues/{}", segment(&queue))).await;
+    found.map_err(|failure| failure.hint("--topic, unless the group is that of a job queue"))?;
+    if let Some(max) = args.max.and_then(|max| usize::try_from(max).ok()) {
+        if args.ids.is_empty() {
+            args.ids = oldest_failed(endpoint, &queue, max).await?;
+        }
+        args.ids.truncate(max);
+        // No id would select all jobs.
+        if args.ids.is_empty() {
+            return print(&args, &ChangedJobs::default(), format);
+        }
+    }
+    run(&args, &queue, format).await
+}
+
+/// Lists begin with the newest job, so this reads them to their ends.
+async fn oldest_failed(
+    endpoint: Endpoint<'_>,
+    queue: &str,
+    max: usize,
+) -> Result<Vec<String>, Failure> {
+    let mut oldest = BTreeSet::new();
+    for state in JobAction::Redrive.states() {
+        let filter = JobFilter { state: Some(*state), ..JobFilter::default() };
+        let mut cursor = None;
+        loop {
+            let page =
+                endpoint.list_jobs((queue, queue), &filter, LIST_MAX, cursor.as_deref()).await?;
+            endpoint::require_all(&page.unavailable, "the command cannot see")?;
+            for (_, job) in page.jobs {
+                oldest.insert((job.status.ended_at, job.status.message_id));
+                if oldest.len() > max {
+                    oldest.pop_last();
+                }
+            }
+            cursor = page.next;
+            if cursor.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(oldest.into_iter().map(|(_, id)| id).collect())
+}
+
+fn print(args: &RedriveArgs, total: &ChangedJobs, format: Format) -> Result<(), Failure> {
+    let ChangedJobs { selected, refused, refusals, .. } = total;
+    let refusals = refusals.iter().map(|(id, reason)| json!({"messageId": id, "reason": reason}));
+    let printed = json!({
+        "jobs": selected.jobs, "examples": selected.examples, "dryRun": args.dry_run,
+        "refused": refused, "refusals": Vec::from_iter(refusals),
+    });
+    output::print(format, &printed, |_json| text(args, total))
 }
 
 /// Redrives without printing, and returns the report, also as a failure.
@@ -92,8 +156,33 @@ fn text(args: &RedriveArgs, total: &ChangedJobs) -> String {
 }
 
 async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<ChangedJobs, Failure> {
-    let Conditions { key, tag, tenant, error, cause, since, until, state } = &args.conditions;
     let mut total = ChangedJobs::default();
+    for filter in filters(args) {
+        total.add(&change_all(broker, (&args.group, topic), JobAction::Redrive, filter).await?);
+    }
+    Ok(total)
+}
+
+async fn redrive_through(
+    endpoint: Endpoint<'_>,
+    args: &RedriveArgs,
+    topic: &str,
+) -> Result<Results<ChangedJobs>, Failure> {
+    let mut total = ChangedJobs::default();
+    let mut outcome = Ok(());
+    for filter in filters(args) {
+        let (part, unavailable) =
+            endpoint.change_jobs((&args.group, topic), JobAction::Redrive, &filter).await?;
+        total.add(&part);
+        outcome = outcome.and(endpoint::require_all(&unavailable, "the command has not reached"));
+    }
+    Ok(Results::joined(total, outcome))
+}
+
+/// Returns one filter for each id, or a single one without any.
+fn filters(args: &RedriveArgs) -> Vec<JobFilter> {
+    let Conditions { key, tag, tenant, error, cause, since, until, state } = &args.conditions;
+    let mut filters = Vec::new();
     for index in 0..args.ids.len().max(1) {
         let selection = JobSelection {
             id: args.ids.get(index).cloned(),
@@ -112,7 +201,7 @@ async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<Cha
             until_ms: *until,
             reader: None,
         };
-        total.add(&change_all(broker, (&args.group, topic), JobAction::Redrive, filter).await?);
+        filters.push(filter);
     }
-    Ok(total)
+    filters
 }

@@ -24,7 +24,8 @@ impl RetryArgs {
         if self.jobs.queue.is_some() {
             self.jobs.address.needs_one("--queue")?;
         }
-        let retried = self.jobs.address.each(async |broker| self.retry(broker).await).await?;
+        let retried =
+            self.jobs.walk_all(JobAction::Retry, self.dry_run, |tally| self.check(tally)).await?;
         retried.print(format, Tally::TOTALS, |tally| self.text(tally))?;
         if retried.found.iter().all(|(_, tally)| tally.jobs == 0) {
             output::progress(format, OTHER_STATES);
@@ -34,11 +35,11 @@ impl RetryArgs {
 
     /// Retries the jobs without printing, and returns the report.
     pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
-        Ok(self.text(&self.retry(broker).await?))
+        let tally = self.jobs.walk(broker, JobAction::Retry, self.dry_run).await?;
+        Ok(self.text(&self.check(tally)?))
     }
 
-    async fn retry(&self, broker: &Broker) -> Result<Tally, Failure> {
-        let tally = self.jobs.walk(broker, JobAction::Retry, self.dry_run).await?;
+    fn check(&self, tally: Tally) -> Result<Tally, Failure> {
         if tally.jobs == 0 && self.jobs.names_one() {
             let reason = format!("no such job waits for a retry in {}", self.jobs.group);
             return Err(Failure::failed(reason).absent().hint(

@@ -18,17 +18,18 @@ pub(crate) struct RunArgs {
 
 impl RunArgs {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
-        let started = self.jobs.address.each(async |broker| self.start(broker).await).await?;
+        let started =
+            self.jobs.walk_all(JobAction::Run, self.dry_run, |tally| self.check(tally)).await?;
         started.print(format, Tally::TOTALS, |tally| self.text(tally))
     }
 
     /// Makes the jobs due without printing, and returns the report.
     pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
-        Ok(self.text(&self.start(broker).await?))
+        let tally = self.jobs.walk(broker, JobAction::Run, self.dry_run).await?;
+        Ok(self.text(&self.check(tally)?))
     }
 
-    async fn start(&self, broker: &Broker) -> Result<Tally, Failure> {
-        let tally = self.jobs.walk(broker, JobAction::Run, self.dry_run).await?;
+    fn check(&self, tally: Tally) -> Result<Tally, Failure> {
         if tally.jobs == 0 && self.jobs.names_one() {
             let reason = format!("no such job is scheduled in {}", self.jobs.topic);
             return Err(Failure::failed(reason)

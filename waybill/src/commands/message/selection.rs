@@ -8,8 +8,9 @@ use waybill_protocol::internal::jobs::{ChangedJobs, EXAMPLES_MAX, JobAction, Job
 use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::{JobSelection, SelectedJobs};
 
-use crate::broker::{Address, Broker};
+use crate::broker::{Broker, Results};
 use crate::commands::job::state_parser;
+use crate::endpoint::{self, Endpoint, Servers};
 use crate::failure::Failure;
 use crate::{names, output, timestamp};
 
@@ -25,7 +26,7 @@ fn selectors() -> ArgGroup {
 #[command(group = ArgGroup::new("alone").args(ALONE).conflicts_with_all(FILTERS))]
 pub(super) struct Selection {
     #[command(flatten)]
-    pub(super) address: Address,
+    pub(super) address: Servers,
     /// The topic
     #[arg(long, value_parser = names::topic)]
     pub(super) topic: String,
@@ -101,6 +102,35 @@ impl Selection {
         action: JobAction,
         dry_run: bool,
     ) -> Result<Tally, Failure> {
+        let total = change_all(broker, self.names(), action, self.filter(dry_run)).await?;
+        Ok(Tally { is_draining: total.is_draining, ..Tally::new(total.selected, dry_run) })
+    }
+
+    /// Changes the selected jobs of all brokers. `check` sees the tally of each, or their sum.
+    pub(super) async fn walk_all(
+        &self,
+        action: JobAction,
+        dry_run: bool,
+        check: impl Fn(Tally) -> Result<Tally, Failure>,
+    ) -> Result<Results<Tally>, Failure> {
+        let Some(endpoint) = Endpoint::chosen() else {
+            let walk = async |broker: &Broker| check(self.walk(broker, action, dry_run).await?);
+            return self.address.each(walk).await;
+        };
+        let (total, unavailable) =
+            endpoint.change_jobs(self.names(), action, &self.filter(dry_run)).await?;
+        let outcome = endpoint::require_all(&unavailable, "the command has not reached");
+        match check(Tally::new(total.selected, dry_run)) {
+            Ok(tally) => Ok(Results::joined(tally, outcome)),
+            Err(absence) => Err(outcome.err().unwrap_or(absence)),
+        }
+    }
+
+    pub(super) fn names(&self) -> (&str, &str) {
+        (&self.group, &self.topic)
+    }
+
+    fn filter(&self, dry_run: bool) -> JobFilter {
         let selection = JobSelection {
             id: self.id.clone(),
             key: self.key.clone(),
@@ -111,7 +141,7 @@ impl Selection {
             dry_run,
             from: None,
         };
-        let filter = JobFilter {
+        JobFilter {
             selection,
             state: self.state,
             error: self.error.clone(),
@@ -119,9 +149,7 @@ impl Selection {
             since_ms: self.since,
             until_ms: self.until,
             reader: None,
-        };
-        let total = change_all(broker, (&self.group, &self.topic), action, filter).await?;
-        Ok(Tally { is_draining: total.is_draining, ..Tally::new(total.selected, dry_run) })
+        }
     }
 }
 

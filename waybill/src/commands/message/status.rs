@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use waybill_ops::text::printable;
+use waybill_protocol::blocked::Blocked;
 use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::{
     Attempt, JobName, JobRecord, JobState, Progress, WAIT_MS_MAX, error_line,
@@ -15,11 +16,13 @@ use crate::client::{CallError, Client, SeenJob};
 use crate::failure::{Failure, FailureKind};
 use crate::monitor::remedy_text;
 use crate::output::{self, Format, quote};
-use crate::{names, quantity, timestamp};
+use crate::{names, quantity, readable, timestamp};
 
 const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
 /// The least time from one call of a wait to the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const SNOOZE_REMEDY: &str =
+    "Wait for the time that the job has chosen, or start it now with `waybill job retry`.";
 const HIDDEN: &str = "result and error are hidden: they need the group, or SUB on its result topic";
 const UNKNOWN_END: &str = "the group has finished the job but has no record of its end: results \
                            were off, a 4.x consumer has committed it, or the record is lost";
@@ -244,7 +247,7 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         ("tag", job.record.tag.clone()),
         ("cause", job.record.cause.clone()),
         ("reason", status.reason.as_ref().map(ToString::to_string)),
-        ("remedy", status.reason.as_ref().map(|reason| remedy_text(reason, Some(group)))),
+        ("remedy", remedy(&job.record, group)),
         ("keys", Some(status.keys.join(", "))),
         ("others", (others > 0).then(|| format!("{others} more unfinished with this key"))),
         ("attempts", has_count.then(|| status.attempts.to_string())),
@@ -256,7 +259,13 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         ("progress", status.progress.as_ref().map(progress_text)),
         ("checkpoint", status.checkpoint.clone()),
         ("error", status.error.clone()),
-        ("result", result.map(str::to_owned).or_else(|| status.result.as_deref().map(binary))),
+        match readable::note_instead_of_result(status) {
+            Some(note) => ("note", Some(note.to_owned())),
+            None => (
+                "result",
+                result.map(str::to_owned).or_else(|| status.result.as_deref().map(binary)),
+            ),
+        },
         ("history", Some(job.record.history.iter().map(attempt_line).collect())),
         ("message", job.message.as_ref().map(|message| format!("{message:#}"))),
         ("note", unproven(&job.record, group)),
@@ -270,6 +279,15 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         }
     }
     out
+}
+
+fn remedy(job: &JobRecord, group: &str) -> Option<String> {
+    let reason = job.status.reason.as_ref()?;
+    // A snooze has the reason of a retry, but no setting shortens it.
+    if job.snoozed && matches!(reason, Blocked::RetryDelay { .. }) {
+        return Some(SNOOZE_REMEDY.to_owned());
+    }
+    Some(remedy_text(reason, Some(group)))
 }
 
 /// Says what `finished` does not prove in a group without results.

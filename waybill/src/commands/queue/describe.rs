@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use waybill_admin::queues::{BrokerView, CountedQueue};
 use waybill_ops::text::printable;
-use waybill_protocol::blocked::{Backlog, Explanation, ReasonCount};
+use waybill_protocol::blocked::{Backlog, ReasonCount};
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
-use waybill_protocol::internal::job_queue::{PULL_WARNING, held_tenants};
-use waybill_protocol::internal::jobs::JobCounts;
+use waybill_protocol::internal::job_queue::{Field, PULL_WARNING};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
-use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::inspect::{GroupDetail, GroupQuery};
+use waybill_sidecar::http::wire::{JobCounts, Queue};
 
-use super::show::{CountedQueue, counted, join};
-use super::{NameArgs, find, missing, setting_rows};
-use crate::broker::{Broker, body};
+use super::brokers::QueueBrokers;
+use super::show::note_difference;
+use super::{NameArgs, missing, path, placement, reword, setting_rows};
 use crate::commands::group::WorkLimit;
+use crate::endpoint::{self, Endpoint};
 use crate::failure::Failure;
-use crate::monitor::{Member, Members, queue_count_text, request};
+use crate::monitor::{Member, Members, queue_count_text};
 use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
@@ -26,7 +26,7 @@ const WORKERS_SHOWN: usize = 20;
 #[derive(Serialize)]
 struct Description<'a> {
     #[serde(flatten)]
-    queue: &'a CountedQueue,
+    queue: &'a Queue,
     /// Why jobs wait.
     reasons: &'a [ReasonCount],
     workers: &'a BTreeMap<String, Member>,
@@ -36,66 +36,77 @@ struct Description<'a> {
 
 pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> {
     let name = &args.name;
-    let results = args.address.each(async |broker| ask(broker, name).await).await?;
-    let (mut parts, mut members, mut backlogs) = (Vec::new(), Members::default(), Vec::new());
+    let (mut queue, outcome) = match Endpoint::chosen() {
+        Some(endpoint) => through(endpoint, name).await?,
+        None => at_brokers(args).await?,
+    };
+    note_difference(&mut queue);
+    let mut members = Members::default();
+    let mut backlogs = Vec::new();
+    let mut group = None;
     let mut warnings: &[&str] = &[];
-    for (_, (part, detail, backlog)) in results.found {
+    for BrokerView { detail, backlog } in queue.views.take().unwrap_or_default() {
         if !detail.bypassed.is_empty() {
             warnings = &[PULL_WARNING];
         }
-        parts.push(part);
         members.add(&detail);
         backlogs.extend(backlog);
+        group = group.or(detail.config);
     }
+    let group = group.ok_or_else(|| missing(name))?;
     let backlog = Backlog::over_brokers(&backlogs);
-    let reasons = backlog.topics.get(name).map(|it| it.reasons()).unwrap_or_default();
+    let reasons = backlog.topics.get(name).map(|waiting| waiting.reasons()).unwrap_or_default();
+    let description = Description { queue: &queue, reasons, workers: &members.by_id, warnings };
+    output::print(format, &description, |_| {
+        let mut blocks = vec![counts(&queue)];
+        blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+        blocks.extend(reasons.iter().map(|jobs| queue_count_text(jobs, name)));
+        blocks.extend([workers(&members, &backlog), settings(&group, &members)]);
+        blocks.extend(queue.ceilings.as_ref().map(ceilings));
+        blocks.join("\n\n")
+    })?;
+    outcome
+}
+
+/// A job queue, and the failure of the brokers whose parts it lacks.
+type Found = (Queue, Result<(), Failure>);
+
+async fn at_brokers(NameArgs { address, name }: &NameArgs) -> Result<Found, Failure> {
+    let brokers = QueueBrokers::new(address);
+    let results = brokers.results(brokers.queues().describe(name).await, name)?;
     // A home has the whole queue, so no other broker is missed.
-    let is_whole = parts.iter().any(|part| part.placement.only_broker().is_some());
-    for queue in &join(parts.into_iter()) {
-        let description = Description { queue, reasons, workers: &members.by_id, warnings };
-        output::print(format, &description, |_| {
-            let mut blocks = vec![counts(queue)];
-            blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-            blocks.extend(reasons.iter().map(|jobs| queue_count_text(jobs, name)));
-            blocks.extend([workers(&members, &backlog), settings(&queue.group, &members)]);
-            blocks.join("\n\n")
-        })?;
-    }
-    if is_whole { Ok(()) } else { results.outcome }
+    let is_whole = results.found.iter().any(|(_, part)| part.placement.only_broker().is_some());
+    let queue = CountedQueue::join(results.found.into_iter().map(|(_, part)| part)).pop();
+    Ok((
+        queue.ok_or_else(|| missing(name))?.into(),
+        if is_whole { Ok(()) } else { results.outcome },
+    ))
 }
 
-/// Returns one broker's counts, workers and waiting jobs.
-async fn ask(
-    broker: &Broker,
-    name: &str,
-) -> Result<(CountedQueue, GroupDetail, Option<Backlog>), Failure> {
-    let parts = find(broker, name).await?;
-    let group = parts.group.ok_or_else(|| missing(name))?;
-    let queue = counted(broker, group, parts.placement).await?;
-    let query = Explanation::request(request(&GroupQuery { group: name.to_owned() }));
-    let answer = broker.call(query).await?;
-    if answer.code != response::SUCCESS {
-        return Err(broker.refused(&answer));
-    }
-    let backlog = Explanation::of(&answer).and_then(|mut it| it.groups.remove(name));
-    Ok((queue, body(&answer)?, backlog))
+async fn through(endpoint: Endpoint<'_>, name: &str) -> Result<Found, Failure> {
+    let found = endpoint.get(&path(name, "?include=views")).await;
+    let mut queue: Queue = found.map_err(|failure| reword(failure, name))?;
+    let unavailable = endpoint::unavailable(queue.unavailable.take());
+    Ok((queue, endpoint::require_all(&unavailable, "the output lacks")))
 }
 
-fn counts(CountedQueue { counts, approximate, group, placement, .. }: &CountedQueue) -> String {
+fn counts(queue: &Queue) -> String {
+    let Queue { name, paused, counts, approximate, home, moving_from, held_tenants, .. } = queue;
     let JobCounts { scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired } =
         counts;
-    let about = if *approximate { "about " } else { "" };
-    let paused = if group.consume_enable { "" } else { ", paused" };
-    let home = placement.describe().map(|home| format!("\n  home: {home}")).unwrap_or_default();
-    let held = Vec::from_iter(held_tenants(&group.attributes).map(printable)).join(", ");
+    let about = if approximate.is_some() { "about " } else { "" };
+    let paused = if *paused { ", paused" } else { "" };
+    let home = placement(home, moving_from).describe();
+    let home = home.map(|home| format!("\n  home: {home}")).unwrap_or_default();
+    let held =
+        Vec::from_iter(held_tenants.iter().flatten().map(|tenant| printable(tenant))).join(", ");
     let held = if held.is_empty() { held } else { format!("\n  held tenants: {held}") };
     format!(
-        "job queue {}{paused}{home}{held}\n  \
+        "job queue {name}{paused}{home}{held}\n  \
          unfinished: {scheduled} scheduled, {waiting} waiting, {running} running, \
          {retrying} retrying\n  \
          ended: {about}{succeeded} succeeded, {failed} failed, {cancelled} cancelled, \
-         {expired} expired",
-        group.group_name
+         {expired} expired"
     )
 }
 
@@ -132,5 +143,14 @@ fn settings(group: &SubscriptionGroupConfig, members: &Members) -> String {
     others.attributes.remove(RENEW_MAX_TIME.key);
     let mut lines = vec!["settings".to_owned(), format!("job timeout: {timeout}")];
     lines.extend(setting_rows(&others).iter().map(|(label, value)| format!("{label}: {value}")));
+    lines.join("\n  ")
+}
+
+fn ceilings(ceilings: &BTreeMap<String, u64>) -> String {
+    let mut lines = vec!["ceilings on each broker, which no setting lifts".to_owned()];
+    for (name, ceiling) in ceilings {
+        let label = Field::find(name).map_or(name.as_str(), |field| field.label);
+        lines.push(format!("{label}: {ceiling}"));
+    }
     lines.join("\n  ")
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use waybill_admin::queues;
-use waybill_protocol::internal::job_queue::HomeChoice;
+use waybill_protocol::internal::job_queue::Placement;
+use waybill_sidecar::http::wire::{QueueHome, QueueMove};
 
-use super::locate::Survey;
-use super::{MoveArgs, missing};
+use super::brokers::QueueBrokers;
+use super::{MoveArgs, path, placement, reword};
+use crate::endpoint::Endpoint;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -15,22 +16,38 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(args: &MoveArgs, format: Format) -> Result<(), Failure> {
     let name = &args.queue.name;
-    let survey = Survey::of(&args.queue.address, name).await;
-    let broker = survey.any_broker()?;
-    if survey.joined.home().is_none() && !survey.joined.exists() {
-        return Err(missing(name));
-    }
-    let choice = HomeChoice::from(args.home.as_str());
-    let parts = broker.ask(queues::place(name, Some(choice))).await?;
-    let mut placement = parts.placement.unwrap_or_default();
-    while args.wait && !placement.leaving.is_empty() {
-        tokio::time::sleep(WAIT_INTERVAL).await;
-        placement = broker.ask(queues::find(name)).await?.placement.unwrap_or_default();
-    }
+    let placement = match Endpoint::chosen() {
+        Some(endpoint) => through(endpoint, args).await.map_err(|failure| reword(failure, name))?,
+        None => at_brokers(args).await?,
+    };
     let printed =
         serde_json::json!({"queue": name, "home": placement.home, "movingFrom": placement.leaving});
     output::print(format, &printed, |_json| match placement.describe() {
         Some(home) => format!("job queue {name} has its home at {home}"),
         None => format!("job queue {name} is spread over all brokers"),
     })
+}
+
+async fn at_brokers(args: &MoveArgs) -> Result<Placement, Failure> {
+    let name = &args.queue.name;
+    let brokers = QueueBrokers::new(&args.queue.address);
+    let failure = |error| brokers.failure(error, name);
+    let (broker, mut placement) =
+        brokers.queues().begin_move(name, &args.home).await.map_err(failure)?;
+    while args.wait && !placement.leaving.is_empty() {
+        tokio::time::sleep(WAIT_INTERVAL).await;
+        placement = brokers.queues().placement_at(&broker, name).await.map_err(failure)?;
+    }
+    Ok(placement)
+}
+
+async fn through(endpoint: Endpoint<'_>, args: &MoveArgs) -> Result<Placement, Failure> {
+    let name = &args.queue.name;
+    let wanted = QueueMove { home: args.home.clone() };
+    let mut place: QueueHome = endpoint.post(&path(name, "/move"), &wanted).await?;
+    while args.wait && place.moving_from.is_some() {
+        tokio::time::sleep(WAIT_INTERVAL).await;
+        place = endpoint.get(&path(name, "")).await?;
+    }
+    Ok(placement(&place.home, &place.moving_from))
 }

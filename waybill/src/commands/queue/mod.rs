@@ -1,23 +1,25 @@
 //! `waybill queue`.
 
+mod brokers;
 mod change;
 mod delete;
 mod describe;
 mod home;
-mod locate;
 mod settings;
 mod show;
 
-use waybill_admin::queues;
-use waybill_protocol::internal::job_queue::{Parts, check_name};
+use waybill_admin::queues::Change;
+use waybill_protocol::internal::job_queue::{Placement, check_name};
+use waybill_sidecar::http::wire::QueueHome;
 
-use self::change::Change;
+pub(crate) use self::brokers::is_for_cluster;
 use self::settings::SettingArgs;
 pub(crate) use self::settings::setting_rows;
-use super::consent::Consent;
-use crate::broker::{Address, Broker};
+use super::consent::{Consent, on_brokers};
+use crate::client::segment;
+use crate::endpoint::Servers;
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -54,13 +56,13 @@ Examples:
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    address: Address,
+    address: Servers,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NameArgs {
     #[command(flatten)]
-    address: Address,
+    address: Servers,
     /// The job queue
     #[arg(value_name = "QUEUE", value_parser = queue_name)]
     name: String,
@@ -124,16 +126,18 @@ impl Command {
             Self::Describe(queue) => return describe::run(queue, format).await,
             Self::Delete(args) => return delete::run(args, format).await,
             Self::Move(args) => return home::run(args, format).await,
-            Self::Create(args) => return change::create(args, format).await,
-            Self::Update(args) => (Change::Update(args), &args.queue),
+            Self::Create(CreateArgs { change, home }) => {
+                (Change::Create { edit: change.edit(), home: home.clone() }, &change.queue)
+            }
+            Self::Update(args) => (Change::Update(args.edit()), &args.queue),
             Self::Pause(PauseArgs { queue, tenant }) => {
-                (tenant.as_deref().map_or(Change::Pause, Change::Hold), queue)
+                (tenant.clone().map_or(Change::Pause, Change::Hold), queue)
             }
             Self::Resume(PauseArgs { queue, tenant }) => {
-                (tenant.as_deref().map_or(Change::Resume, Change::Release), queue)
+                (tenant.clone().map_or(Change::Resume, Change::Release), queue)
             }
         };
-        change.run(locate::Survey::of(&queue.address, &queue.name).await, &queue.name, format).await
+        change::run(queue, &change, format).await
     }
 }
 
@@ -141,11 +145,33 @@ pub(crate) fn queue_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned())
 }
 
-/// Returns a broker's parts of a job queue, and fails for a plain topic or group.
-async fn find(broker: &Broker, name: &str) -> Result<Parts, Failure> {
-    let parts = broker.ask(queues::find(name)).await?;
-    parts.check(&broker.address).map_err(Failure::failed)?;
-    Ok(parts)
+/// Returns the path of a call about a job queue.
+fn path(name: &str, rest: &str) -> String {
+    format!("queues/{}{rest}", segment(name))
+}
+
+/// Gives a missing job queue the same words at the endpoint as at the brokers.
+pub(crate) fn reword(failure: Failure, name: &str) -> Failure {
+    if failure.lacks(name) { missing(name) } else { failure }
+}
+
+fn warn(warnings: &[String], format: Format) {
+    for warning in warnings {
+        output::progress(format, &format!("warning: {warning}"));
+    }
+}
+
+fn placement(home: &Option<String>, moving_from: &Option<Vec<String>>) -> Placement {
+    let leaving = moving_from.iter().flatten().cloned().collect();
+    Placement { home: home.clone(), leaving, ..Placement::default() }
+}
+
+/// Returns the words that follow the outcome of a change, such as ` at its home broker-1`.
+fn whereabouts(QueueHome { home, moving_from }: &QueueHome, brokers: usize) -> String {
+    match placement(home, moving_from).describe() {
+        Some(home) => format!(" at its home {home}"),
+        None => on_brokers(brokers),
+    }
 }
 
 pub(crate) fn missing(name: &str) -> Failure {

@@ -13,7 +13,7 @@ use waybill_protocol::internal::schedules::{
 
 use self::settings::SettingArgs;
 use super::job::Cluster;
-use crate::broker::Address;
+use crate::endpoint::{Endpoint, Servers};
 use crate::failure::Failure;
 use crate::output::{self, Format, quote};
 
@@ -52,7 +52,7 @@ Example:
 #[derive(Debug, clap::Args)]
 pub(crate) struct QueueArgs {
     #[command(flatten)]
-    address: Address,
+    address: Servers,
     /// The job queue
     #[arg(long, value_name = "NAME", value_parser = queue_name)]
     queue: String,
@@ -202,6 +202,14 @@ impl QueueArgs {
         cluster: &Cluster,
         request: &ScheduleRequest,
     ) -> Result<ScheduleAnswer, Failure> {
+        if let Some(endpoint) = Endpoint::chosen() {
+            return endpoint.ask_schedules(&self.queue, request).await.map_err(|failure| {
+                if failure.is_absence() && !failure.lacks(&self.queue) {
+                    return self.missing(failure.message().to_owned());
+                }
+                super::queue::reword(failure, &self.queue)
+            });
+        }
         schedules::ask(cluster, &self.queue, request).await.map_err(|error| match error {
             ScheduleError::Refused(RefusalKind::Invalid, text) => Failure::usage(text),
             ScheduleError::Refused(RefusalKind::NotFound, text) => self.missing(text),

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use waybill_admin::queues;
+use waybill_protocol::internal::job_queue::check_managed_change;
 use waybill_protocol::remoting::inspect::{Change, GroupDetail, GroupQuery};
 
 use super::step::{CommandLine, Operation};
@@ -18,8 +20,14 @@ async fn begin(visit: &Visit, verb: &str) -> Result<(Plan, String, Answers<Group
     let name: String = visit.required("group")?;
     let back = link("/group", &[("group", &name)]);
     let mut plan = Plan { title: format!("{verb} {name}"), back, ..Plan::default() };
-    plan.require(visit, Right::administer())?;
+    if plan.require(visit, Right::manage_queue(&name)).is_err() {
+        plan.require(visit, Right::administer())?;
+    }
     let parts = visit.ask(&GroupQuery { group: name.clone() }).await?;
+    if visit.viewer.is_administrator() || !parts.iter().all(|(_, part)| visit.viewer.manages(part))
+    {
+        plan.require(visit, Right::administer())?;
+    }
     parts.first().ok_or_else(|| visit.missing("group", &name))?;
     Ok((plan, name, parts))
 }
@@ -83,6 +91,10 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
         let change = match (&step.operation, &detail.config) {
             (Operation::Group(Command::Create(args)), Some(config)) => {
                 let wanted = group::Change::Create(args).wanted(Some(config));
+                if !visit.viewer.is_administrator() {
+                    let ceilings = broker.ask(queues::find(&name)).await?.ceilings;
+                    check_managed_change(config, &wanted, &ceilings).map_err(Problem::forbidden)?;
+                }
                 warnings.extend(group::Change::Create(args).warnings(&wanted));
                 Change::Group(Box::new(wanted))
             }

@@ -60,8 +60,7 @@ impl GroupView {
 
     pub(super) fn pause_buttons(&self, visit: &Visit) -> Markup {
         let offers = |paused| {
-            visit.viewer.is_administrator()
-                && self.parts.iter().any(|(_, it)| is_paused(it) == paused)
+            self.parts.iter().any(|(_, it)| visit.viewer.manages(it) && is_paused(it) == paused)
         };
         let actions = [(false, "Pause", "pause"), (true, "Resume", "resume")];
         html! {

@@ -68,7 +68,7 @@ const TIMEOUT: &str = "How long a lease lasts if renewal is off; it has no effec
 const ORDER: &str = "Whether the messages of a message group are delivered in order: true or false";
 
 pub(super) fn form(visit: &Visit, group: &str, detail: &GroupDetail) -> Markup {
-    let may_change = visit.viewer.is_administrator();
+    let may_change = visit.viewer.manages(detail);
     let form = html! {
         form #settings .fields.grid action="/confirm" {
             (hidden("action", "settings")) (hidden("group", group))

@@ -14,7 +14,8 @@ const RECEIVE: &str = "POST /v1/topics/t/groups/g/receive";
 const READS: [&str; 2] = ["getStatuses", "openQueue"];
 /// The calls that write an audit line.
 const ACTIONS: &str = "cancel cancelByKey retryJobs runJobs redriveJobs cancelJobs openQueue \
-    updateQueue putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule";
+    updateQueue putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule \
+    createQueue configureQueue pauseQueue resumeQueue moveQueue deleteQueue";
 
 /// Makes a call such as `GET /path`, with `name:secret`.
 pub(super) fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
@@ -45,6 +46,7 @@ pub(super) fn running_job(rig: &Guarded, key: &str) -> Value {
 fn row(name: &str, handle: &str) -> (Value, &'static str) {
     let (senders, consumers) = ("no-topic no-pub", "no-topic no-sub no-group");
     let lacking_queue = "no-topic no-pub no-sub no-group no-letters";
+    let lacking_manage = "no-topic no-pub no-sub no-group no-letters no-admin";
     let extension = json!({ "receiptHandle": handle, "invisibleMs": 600_000 });
     match name {
         "openQueue" => (json!({}), "no-topic"),
@@ -52,6 +54,13 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
         "describeQueue" | "updateQueue" | "listSchedules" | "getSchedule" => {
             (json!({}), lacking_queue)
         }
+        "createQueue" | "configureQueue" | "pauseQueue" | "resumeQueue" | "deleteQueue" => {
+            (json!({}), lacking_manage)
+        }
+        "moveQueue" => (json!({ "home": "auto" }), lacking_manage),
+        // These leave out what the user may not see.
+        "listQueues" | "overview" => (json!({}), ""),
+        "findTopic" => (json!({}), "no-topic"),
         "declareSchedules" => (json!({ "schedules": [] }), lacking_queue),
         "putSchedule" => (json!({ "cron": "0 0 1 1 *" }), senders),
         "deleteSchedule" | "pauseSchedule" | "resumeSchedule" | "runSchedule" => {

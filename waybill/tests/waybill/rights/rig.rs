@@ -12,11 +12,13 @@ use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, Language};
 use crate::console::rig::Browser;
 use crate::support::process::{CommandResult, Dir, Standalone, program, reserve};
 
-/// A super user, a team, and a read-only counterpart of each.
+/// A super user, a team, a read-only counterpart of each, and the manager of some job queues.
 const OTHER_USERS: &str = "users:
 - {accessKey: root, secretKey: s, superUser: true}
 - {accessKey: watcher, secretKey: s, superUser: true, readOnly: true}
 - {accessKey: team, secretKey: s, permissions: [{topic: t, actions: [PUB, SUB]}, {group: g*}]}
+- {accessKey: manager, secretKey: s,
+   permissions: [{topic: q*, actions: [SUB, MANAGE]}, {group: q*}]}
 - {accessKey: reader, secretKey: s, readOnly: true,
    permissions: [{topic: t, actions: [PUB, SUB]}, {group: g*}]}
 ";

@@ -80,3 +80,52 @@ async fn a_team_sees_its_own_job_queues() {
     // The team has the group g, but not the topic of that name.
     assert_eq!(rig.run("team", "--output json queue list").json(), json!([]));
 }
+
+#[tokio::test]
+async fn a_manager_changes_only_job_queues_and_their_settings_at_a_broker() {
+    let rig = Guarded::start().await;
+    rig.run("root", "topic create q-plain").ok();
+    rig.run("root", "group create q-group --results on").ok();
+    rig.run("root", "queue create other").ok();
+    for line in ["create q --max-unfinished 9", "update q --retries 1", "pause q", "resume q"] {
+        let logged = lines(&rig.waybill).len();
+        rig.run("manager", &format!("queue {line}")).ok();
+        let audit = lines(&rig.waybill).split_off(logged);
+        assert!(audit.len() == 1 && audit[0].contains("user=\"manager\""), "{audit:?}");
+    }
+    for (line, text) in [
+        ("queue pause other", "may not"),
+        ("queue update q --max-unfinished 10", "no ceiling"),
+        ("queue move q --home auto", "superUser"),
+        ("group update q --topics other", "MANAGE covers only"),
+        ("group pause q-group", "no job queue"),
+        ("topic delete q-plain --yes", "superUser"),
+        ("topic delete %RESULT%q-group --yes", "superUser"),
+    ] {
+        rig.run("manager", line).fails(1, &[text]);
+    }
+    rig.run("manager", "queue delete q --yes").ok();
+    rig.run("root", "queue describe q").fails(1, &["does not exist"]);
+}
+
+#[tokio::test]
+async fn a_manager_pauses_and_changes_its_job_queue_in_the_console() {
+    let rig = Guarded::start().await;
+    for line in ["queue create q", "queue create other", "group create q-group --results on"] {
+        rig.run("root", line).ok();
+    }
+    let browser = rig.browser("manager");
+    browser.wait_for("/queue?queue=q", "action=pause");
+    for action in ["pause", "settings&max-leases=3"] {
+        browser.confirm(&browser.get(&format!("/confirm?group=q&action={action}")));
+    }
+    let queue = rig.run("root", "--output json queue describe q").json();
+    assert_eq!(
+        (&queue["paused"], &queue["settings"]["concurrencyLimit"]),
+        (&json!(true), &json!(3))
+    );
+    for query in ["other&action=pause", "q-group&action=pause", "q&action=settings&topics=other"] {
+        browser.get(&format!("/confirm?group={query}")).status(403);
+    }
+    rig.browser("no-admin").get("/confirm?group=q&action=resume").status(403);
+}

@@ -1,4 +1,4 @@
-//! Finds the bounds on a topic's unfinished jobs: its own, or else the broker's.
+//! Finds the bounds on a topic's unfinished jobs: its own, or else the broker's, up to a ceiling.
 
 use waybill_protocol::group_settings::Setting;
 use waybill_protocol::internal::job_queue::is_queue_topic;
@@ -17,10 +17,28 @@ impl Appender {
             Usage { jobs: config.topic_unfinished_max, bytes: config.topic_unfinished_bytes_max };
         // Waybill's attributes sort after RocketMQ's, so plain topics need no search.
         let last = topic.config.attributes.last_key_value();
-        if defaults == Usage::default() && last.is_none_or(|(key, _)| !key.starts_with('w')) {
+        if defaults == Usage::default()
+            && config.topic_unfinished_ceiling == 0
+            && config.topic_unfinished_bytes_ceiling == 0
+            && last.is_none_or(|(key, _)| !key.starts_with('w'))
+        {
             return Usage::UNBOUNDED;
         }
-        self.stated_bounds(topic, defaults)
+        let stated = self.stated_bounds(topic, defaults);
+        let ceilings = self.ceilings(topic);
+        Usage { jobs: stated.jobs.min(ceilings.jobs), bytes: stated.bytes.min(ceilings.bytes) }
+    }
+
+    /// The ceilings apply here, at each send, so it does not matter who has written a bound.
+    #[inline(never)]
+    pub(super) fn ceilings(&self, topic: &TopicInfo) -> Usage {
+        // A lite topic may never have a reader.
+        if lite::is_parent(topic) {
+            return Usage::UNBOUNDED;
+        }
+        let (jobs, bytes) = self.state.config.load().ceilings(&topic.config.topic_name);
+        let or_unbounded = |ceiling| if ceiling == 0 { u64::MAX } else { ceiling };
+        Usage { jobs: or_unbounded(jobs), bytes: or_unbounded(bytes) }
     }
 
     #[inline(never)]

@@ -101,7 +101,7 @@ impl Appender {
             }
             let depth = send.messages.iter().map(depth_of).min().unwrap_or(0);
             let admitted = meter.tally.lock().admit(sent, depth, &limits);
-            admitted.map_err(|refusal| explain(refusal, topic, &limits))?;
+            admitted.map_err(|refusal| explain(refusal, topic, &limits, self.ceilings(topic)))?;
             reservation = Some(Box::new(Reservation(meter, sent)));
         }
         if self.shares_full_log(topic) {
@@ -214,7 +214,7 @@ fn depth_of(message: &OutgoingMessage) -> usize {
     properties::get(&message.properties, DEPTH).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits) -> BrokerError {
+fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits, ceilings: Usage) -> BrokerError {
     let name = &topic.config.topic_name;
     let kind = if is_queue_topic(&topic.config.attributes) { "queue" } else { "topic" };
     let at_bound = |bound: u64, unit: &str, option: &str| {
@@ -225,7 +225,19 @@ fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits) -> BrokerError 
             quote(name)
         )
     };
+    let at_ceiling = |ceiling: u64, unit: &str, key: &str| {
+        format!(
+            "{kind} {name} has reached the ceiling of {ceiling} unfinished {unit} on this broker; \
+             let its workers catch up, cancel jobs, or ask the administrator to raise {key}"
+        )
+    };
     BrokerError::TopicFull(match refusal {
+        Refusal::Jobs if limits.bounds.jobs == ceilings.jobs => {
+            at_ceiling(ceilings.jobs, "jobs", "topicUnfinishedCeiling")
+        }
+        Refusal::Bytes if limits.bounds.bytes == ceilings.bytes => {
+            at_ceiling(ceilings.bytes, "bytes", "topicUnfinishedBytesCeiling")
+        }
         Refusal::Jobs => at_bound(limits.bounds.jobs, "jobs", MAX_JOBS.option),
         Refusal::Bytes => at_bound(limits.bounds.bytes, "bytes", MAX_BYTES.option),
         Refusal::Table => format!(

@@ -30,7 +30,7 @@ from ._intake import ACK, ANNOUNCED
 
 GROUP = "celery-ends"
 UNSUCCESSFUL = ("failed", "cancelled", "expired")
-# The result of a failed job whose worker has told Celery itself.
+# The result of a failed job whose worker has told Celery itself. The command knows it too.
 RECORDED = '"recorded by Celery"'
 PAUSE_S, REFUSED_PAUSE_S = 1, 60
 RECEIVE = {"filter": " || ".join(UNSUCCESSFUL), "max": 32, "invisibleMs": 60_000}

@@ -1,11 +1,11 @@
 //! The operations behind the requests of `waybill` commands, which so need no super user. Pure.
 
 use waybill_protocol::blocked::ONLY_UNFINISHED;
-use waybill_protocol::internal::job_queue::QueueRequest;
+use waybill_protocol::internal::job_queue::{QueueRequest, check_name, queue_of, topics_of};
 use waybill_protocol::internal::schedules::ScheduleRequest;
-use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own::*, request::*};
 use waybill_protocol::remoting::inspect::{GroupQuery, ResetQuery, VIEW, View};
+use waybill_protocol::remoting::{Command, SubscriptionGroupConfig};
 
 use super::RequestPlan;
 use super::effects::{Effect, body};
@@ -63,6 +63,34 @@ pub(super) fn plan(request: &Command) -> Option<RequestPlan> {
         }
         _ => return None,
     })
+}
+
+/// Returns the plan of a request by which `waybill queue` creates, changes or deletes a job queue.
+pub(super) fn management(request: &Command) -> Option<RequestPlan> {
+    if !request.is_from_waybill() {
+        return None;
+    }
+    let queue = match canonical(request.code) {
+        OPEN_JOB_QUEUE => match body::<QueueRequest>(request)? {
+            QueueRequest::Complete(definition) => definition.group.group_name,
+            _ => return None,
+        },
+        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => body::<SubscriptionGroupConfig>(request)?.group_name,
+        DELETE_SUBSCRIPTIONGROUP => request.ext.get("groupName")?.to_owned(),
+        DELETE_TOPIC_IN_BROKER => {
+            let topic = request.ext.get("topic")?;
+            let queue = queue_of(topic).into_owned();
+            if !topics_of(&queue).iter().any(|own| own == topic) {
+                return None;
+            }
+            queue
+        }
+        _ => return None,
+    };
+    check_name(&queue).ok()?;
+    let mut plan = RequestPlan::default().operation(ManageQueue, &queue, &queue);
+    plan.managed_queue = Some(queue.into());
+    Some(plan)
 }
 
 fn whole_group(on_group: Operation, on_topics: Operation, group: &str) -> RequestPlan {

@@ -93,7 +93,9 @@ impl Access {
         let is_read_only = user.is_some_and(|user| user.read_only);
         let is_unlimited =
             !is_read_only && (user.is_some_and(|user| user.super_user) || !self.authorizes());
-        let plan = RequestPlan::of(port, request, !is_unlimited)?;
+        // Other users are told that they need a super user, which is right for a plain topic too.
+        let manages_queues = !is_unlimited && user.is_some_and(User::manages_queues);
+        let plan = RequestPlan::of(port, request, !is_unlimited, manages_queues)?;
         self.authorize(&caller, plan.needs())?;
         let code = canonical(request.code);
         // Backups have keys only once tools have stored some.

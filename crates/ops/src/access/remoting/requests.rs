@@ -80,6 +80,9 @@ pub struct RequestPlan {
     /// An operation, and the group in all of whose topics it must be permitted. Only the broker
     /// knows those.
     pub in_every_topic: Option<(Operation, Box<str>)>,
+    /// The job queue that a user changes with MANAGE. The broker must check that the name is that
+    /// of a job queue, and that the change stays within that permission.
+    pub managed_queue: Option<Box<str>>,
     /// Whether the broker must leave out of its response what the user may not see.
     pub(super) is_filtered: bool,
     pub(super) only_reads: bool,
@@ -102,6 +105,7 @@ impl RequestPlan {
         port: Port,
         command: &Command,
         is_limited: bool,
+        manages_queues: bool,
     ) -> Result<Self, RequestError> {
         let row = Treatment::of(command.code);
         let mut named = ["n", "bname"].into_iter().filter_map(|name| command.ext.get(name));
@@ -123,7 +127,8 @@ impl RequestPlan {
         };
         let mut plan = plan.require(row.needs, command)?;
         if is_limited && plan.is_admin {
-            plan = commands::plan(command).unwrap_or(plan);
+            let management = if manages_queues { commands::management(command) } else { None };
+            plan = management.or_else(|| commands::plan(command)).unwrap_or(plan);
         }
         plan.only_reads = is_limited && Effect::of(command) == Effect::Read;
         // Such a pull touches no group, so it needs no more than a query.

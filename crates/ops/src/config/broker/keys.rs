@@ -141,6 +141,16 @@ keys! {
     /// 0: no bound.
     topic_unfinished_bytes_max: u64 =
         "topicUnfinishedBytesMax", 0, Number(0, UNFINISHED_MAX), "bytes", Dynamic;
+    /// Unfinished messages at which a topic or job queue refuses sends, even if its own bound is
+    /// higher. 0: no ceiling.
+    topic_unfinished_ceiling: u64 =
+        "topicUnfinishedCeiling", 0, Number(0, UNFINISHED_MAX), "messages", Dynamic;
+    /// The same for the size of the unfinished messages. 0: no ceiling.
+    topic_unfinished_bytes_ceiling: u64 =
+        "topicUnfinishedBytesCeiling", 0, Number(0, UNFINISHED_MAX), "bytes", Dynamic;
+    /// The topics and job queues that have no ceiling, separated by commas. A name that ends in `*`
+    /// is a prefix.
+    ceiling_exemptions: String = "ceilingExemptions", String::new(), Any("names"), "", Dynamic;
 
     /// Bucket or database that keeps the log, below the broker's name; see object-store.md and
     /// postgres.md. `storePathRootDir` is then a cache. Empty: the log is on the volume alone.

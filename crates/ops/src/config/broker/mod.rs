@@ -51,6 +51,21 @@ impl BrokerConfig {
         if self.announced_port == 0 { bound } else { self.announced_port }
     }
 
+    /// Returns a topic's ceilings on the number and the size of unfinished messages; 0 for none.
+    #[must_use]
+    pub fn ceilings(&self, topic: &str) -> (u64, u64) {
+        let matches = |pattern: &str| match pattern.strip_suffix('*') {
+            Some(prefix) => topic.starts_with(prefix),
+            None => pattern == topic,
+        };
+        // A retry or a dead letter ends a delivery.
+        if topic.starts_with('%') || self.ceiling_exemptions.split(',').map(str::trim).any(matches)
+        {
+            return (0, 0);
+        }
+        (self.topic_unfinished_ceiling, self.topic_unfinished_bytes_ceiling)
+    }
+
     /// Returns the permission bits (2 write, 4 read) after applying `readOnlyBrokers`.
     #[must_use]
     pub fn permission(&self) -> i32 {

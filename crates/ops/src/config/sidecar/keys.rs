@@ -119,6 +119,9 @@ keys! {
 
     /// Serve the JSON calls for jobs on the port of gRPC clients.
     http_enable: bool = "httpEnable", true, Bool, "", Dynamic;
+    /// Let those calls create, change, pause, move and delete job queues while authorization is
+    /// off, for every caller. `waybill standalone` turns this on if it listens on loopback.
+    queue_management_enabled: bool = "queueManagementEnabled", false, Bool, "", Dynamic;
     /// Public host names, separated by commas, under which local callers and browsers may make
     /// those calls while authentication is off.
     http_allowed_hosts: String = "httpAllowedHosts", "".into(), Any("host names"), "", Dynamic;

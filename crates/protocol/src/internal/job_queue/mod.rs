@@ -2,6 +2,7 @@
 
 mod by_code;
 mod holds;
+mod managed;
 mod own_settings;
 mod placement;
 mod settings;
@@ -15,6 +16,7 @@ use serde_json::Value;
 pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
 pub(crate) use self::holds::is_hold;
 pub use self::holds::{HELD_MAX, held_tenants, set_held};
+pub use self::managed::{Ceilings, check_managed_change, check_managed_definition};
 pub use self::own_settings::OwnSettings;
 pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};
 pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
@@ -27,7 +29,9 @@ use crate::group_settings::{
 };
 use crate::internal::shell::quote;
 use crate::job::results;
-use crate::names::{MAX_TOPIC, NAMESPACE_SEPARATOR, validate_group, validate_topic};
+use crate::names::{
+    MAX_TOPIC, NAMESPACE_SEPARATOR, dlq_topic, retry_topic_of_group, validate_group, validate_topic,
+};
 use crate::remoting::codes::own;
 use crate::remoting::{Command, JsonBody, SubscriptionGroupConfig, TopicConfig};
 use crate::topic::{DEFAULT_PRIORITY, KEEP_UNFINISHED, MessageType};
@@ -92,6 +96,12 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Err(format!("the name of a job queue has 1 to {max} letters, digits, _ or -"));
     }
     validate_topic(name).and(validate_group(name)).map_err(|error| error.to_string())
+}
+
+/// Returns the topics of a job queue: those of its jobs, failed jobs, results and retries.
+#[must_use]
+pub fn topics_of(name: &str) -> [String; 4] {
+    [name.to_owned(), dlq_topic(name), results::topic(name), retry_topic_of_group(name)]
 }
 
 /// All that a broker stores of a job queue.
@@ -220,6 +230,9 @@ pub struct Parts {
     pub broker: String,
     /// Whether a new job queue gets a home.
     pub gives_homes: bool,
+    /// The broker's ceilings for a queue of this name.
+    #[serde(skip_serializing_if = "Ceilings::is_empty")]
+    pub ceilings: Ceilings,
     /// Where the queue lives, if that was ever decided.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
@@ -250,6 +263,7 @@ impl Parts {
             takes_settings: all.iter().all(|parts| parts.takes_settings),
             broker: String::new(),
             gives_homes: all.iter().any(|parts| parts.gives_homes),
+            ceilings: Ceilings::lowest(all.iter().map(|parts| &parts.ceilings)),
             placement,
             settings_version: if all_merge { latest } else { None },
         }

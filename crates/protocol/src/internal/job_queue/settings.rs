@@ -200,6 +200,14 @@ impl Field {
         FIELDS.iter().find(|field| field.name == name)
     }
 
+    /// Returns the group's attribute that has the setting, if it is kept in one.
+    pub(super) fn attribute(&self) -> Option<&'static str> {
+        match self.target {
+            Target::Attribute(row) => Some(row.key),
+            _ => None,
+        }
+    }
+
     /// Returns the valid numbers.
     #[must_use]
     pub fn range(&self) -> RangeInclusive<i64> {
@@ -339,6 +347,17 @@ impl Settings {
             settings.set(field, value)?;
         }
         Ok(settings)
+    }
+
+    /// Takes the effective settings that a server has reported, without checking their ranges.
+    #[must_use]
+    pub fn reported(mut values: BTreeMap<String, Value>) -> Self {
+        Self(
+            FIELDS
+                .iter()
+                .filter_map(|field| Some((field.name, values.remove(field.name)?)))
+                .collect(),
+        )
     }
 
     /// Returns the values by name.
