@@ -1,6 +1,7 @@
 """A job queue that is spread over three brokers on volumes, while one of them is away."""
 
 import contextlib
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Any
 
 import pytest
 from caller import Caller, codes
+from harness import ports, servers
 from harness.command import WAYBILL, attempt
 from harness.waiting import until
 from test_homes import Homes
@@ -97,6 +99,28 @@ def test_a_returning_broker_learns_of_a_pause_first(cluster: Homes, away: Any) -
     assert queue.counts().keys() == {"waiting"}
     cluster.run("queue resume q")
     until("a job", lambda: beside.call(f"{queue.group}/receive", {"waitMs": 1000})["messages"])
+
+
+def test_the_consoles_changes_reach_a_returning_broker(cluster: Homes, folder: Path) -> None:
+    JobQueue(cluster, "q")
+    last = cluster.brokers[-1]
+    console = ports.address()
+    brokers = [word for broker in cluster.brokers for word in ("--broker", broker.address)]
+
+    def confirm(query: str) -> None:
+        preview = servers.fetch(console, f"/confirm?{query}")[1].decode()
+        (action,) = re.findall(r'action="(/action[^"]*)"', preview)
+        servers.fetch(console, action, "")
+        until("its end", lambda: b"<h1>Running" not in servers.fetch(console, action)[1])
+        assert b'<p class="banner good">' in servers.fetch(console, action)[1]
+
+    with servers.serving(folder / "console", "console", "--listen", console, *brokers):
+        until("the first sample", lambda: b"queue=q" in servers.fetch(console, "/")[1])
+        with killed(last):
+            confirm("action=pause&group=q")
+            confirm("action=settings&queue=q&retries=1")
+            confirm("action=settings&group=q&max-leases=4")
+    until("it has all changes", lambda: settings_at(last) == (True, 1, 4))
 
 
 def test_changes_in_different_outages_merge(cluster: Homes) -> None:

@@ -133,11 +133,14 @@ impl Viewer {
         self.may(Operation::Administer, "")
     }
 
+    pub(super) fn manages_queue(&self, name: &str) -> bool {
+        self.may(Operation::ManageQueue, name)
+    }
+
     /// Returns whether the viewer may pause a group, and change at least some of its settings.
     pub(super) fn manages(&self, detail: &GroupDetail) -> bool {
         let queue = detail.config.as_ref().filter(|group| is_queue_group(&group.attributes));
-        self.is_administrator()
-            || queue.is_some_and(|group| self.may(Operation::ManageQueue, &group.group_name))
+        self.is_administrator() || queue.is_some_and(|group| self.manages_queue(&group.group_name))
     }
 
     pub(super) fn sees_all(&self) -> bool {

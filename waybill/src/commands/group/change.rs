@@ -30,7 +30,7 @@ struct Report {
 
 impl<'a> Change<'a> {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
-        let report = self.put(&self.name().address.brokers()).await?;
+        let report = self.put(&self.name().address.brokers(), is_for_cluster()).await?;
         for warning in &report.warnings {
             output::note(&format!("warning: {warning}"));
         }
@@ -39,8 +39,10 @@ impl<'a> Change<'a> {
     }
 
     /// Changes the group without printing, and returns the report.
+    ///
+    /// The console changes every broker in turn, so the change of a job queue is for all of them.
     pub(crate) async fn apply(self, broker: &Broker) -> Result<String, Failure> {
-        Ok(self.text(&self.put(std::slice::from_ref(broker)).await?))
+        Ok(self.text(&self.put(std::slice::from_ref(broker), true).await?))
     }
 
     fn name(self) -> &'a NameArgs {
@@ -98,7 +100,7 @@ impl<'a> Change<'a> {
     }
 
     /// Checks every broker before it changes any.
-    async fn put(self, brokers: &[Broker]) -> Result<Report, Failure> {
+    async fn put(self, brokers: &[Broker], is_for_all: bool) -> Result<Report, Failure> {
         let name = &self.name().name;
         let mut found = Vec::new();
         for broker in brokers {
@@ -124,8 +126,7 @@ impl<'a> Change<'a> {
             }
         }
         let mut version = None;
-        if is_for_cluster() && model.as_ref().is_some_and(|group| is_queue_group(&group.attributes))
-        {
+        if is_for_all && model.as_ref().is_some_and(|group| is_queue_group(&group.attributes)) {
             version = next_version(brokers, name).await?;
         }
         let shared = version.map(|version| SharedChange { version, ..SharedChange::default() });

@@ -18,6 +18,7 @@ pub(super) struct QueueBrokers {
     /// With the name of each.
     brokers: Vec<(String, Arc<Broker>)>,
     is_cluster: bool,
+    is_for_manager: bool,
     /// The latest outage of each address, with its hint.
     outages: Mutex<BTreeMap<String, Failure>>,
 }
@@ -26,11 +27,27 @@ impl QueueBrokers {
     pub(super) fn new(address: &Address) -> Self {
         let brokers = address.named_brokers().into_iter();
         let brokers = brokers.map(|(name, broker)| (name, Arc::new(broker))).collect();
-        Self { brokers, is_cluster: is_for_cluster(), outages: Mutex::default() }
+        Self {
+            brokers,
+            is_cluster: is_for_cluster(),
+            is_for_manager: false,
+            outages: Mutex::default(),
+        }
+    }
+
+    /// Takes the console's brokers. They know only its own user, and cannot restrain a manager.
+    pub(super) fn of_console(cluster: &[Arc<Broker>], is_for_manager: bool) -> Self {
+        let brokers = cluster.iter().map(|broker| (broker.address.clone(), Arc::clone(broker)));
+        Self {
+            brokers: brokers.collect(),
+            is_cluster: true,
+            is_for_manager,
+            outages: Mutex::default(),
+        }
     }
 
     pub(super) fn queues(&self) -> Queues<'_> {
-        Queues { brokers: self, is_cluster: self.is_cluster, is_for_manager: false }
+        Queues { brokers: self, is_cluster: self.is_cluster, is_for_manager: self.is_for_manager }
     }
 
     fn find(&self, address: &str) -> Option<&(String, Arc<Broker>)> {

@@ -41,6 +41,20 @@ pub(super) async fn run(queue: &NameArgs, change: &Change, format: Format) -> Re
     })
 }
 
+/// Changes a job queue without printing, and returns the report.
+pub(super) async fn apply(
+    brokers: &QueueBrokers,
+    name: &str,
+    change: &Change,
+) -> Result<String, Failure> {
+    let changed = at_brokers(brokers, name, change).await?;
+    let mut report = text(&changed);
+    for warning in &changed.warnings {
+        report += &format!("; {warning}");
+    }
+    Ok(report)
+}
+
 fn text(ManagedQueue { name, result, place, brokers, .. }: &ManagedQueue) -> String {
     format!("job queue {name} {result}{}", whereabouts(place, *brokers))
 }

@@ -8,14 +8,18 @@ mod home;
 mod settings;
 mod show;
 
+use std::sync::Arc;
+
 use waybill_admin::queues::Change;
-use waybill_protocol::internal::job_queue::{Placement, check_name};
+use waybill_protocol::internal::job_queue::{Placement, Settings, check_name};
 use waybill_sidecar::http::wire::QueueHome;
 
+use self::brokers::QueueBrokers;
 pub(crate) use self::brokers::is_for_cluster;
 use self::settings::SettingArgs;
 pub(crate) use self::settings::setting_rows;
 use super::consent::{Consent, on_brokers};
+use crate::broker::Broker;
 use crate::client::segment;
 use crate::endpoint::Servers;
 use crate::failure::Failure;
@@ -121,11 +125,40 @@ pub(crate) struct DeleteArgs {
 
 impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
-        let (change, queue) = match &self {
-            Self::List(args) => return show::list(&args.address, format).await,
-            Self::Describe(queue) => return describe::run(queue, format).await,
-            Self::Delete(args) => return delete::run(args, format).await,
-            Self::Move(args) => return home::run(args, format).await,
+        match &self {
+            Self::List(args) => show::list(&args.address, format).await,
+            Self::Describe(queue) => describe::run(queue, format).await,
+            Self::Delete(args) => delete::run(args, format).await,
+            Self::Move(args) => home::run(args, format).await,
+            Self::Create(_) | Self::Update(_) | Self::Pause(_) | Self::Resume(_) => {
+                let (change, queue) = self.change()?;
+                change::run(queue, &change, format).await
+            }
+        }
+    }
+
+    /// Makes a change at the console's brokers, and returns the report.
+    pub(crate) async fn apply(
+        &self,
+        cluster: &[Arc<Broker>],
+        is_for_manager: bool,
+    ) -> Result<String, Failure> {
+        let (change, queue) = self.change()?;
+        let brokers = QueueBrokers::of_console(cluster, is_for_manager);
+        change::apply(&brokers, &queue.name, &change).await
+    }
+
+    /// Returns the settings that an update states.
+    pub(crate) fn new_settings(&self) -> Option<&Settings> {
+        let Self::Update(args) = self else { return None };
+        Some(&args.settings.0)
+    }
+
+    fn change(&self) -> Result<(Change, &NameArgs), Failure> {
+        Ok(match self {
+            Self::List(_) | Self::Describe(_) | Self::Delete(_) | Self::Move(_) => {
+                return Err(Failure::usage("this command changes no settings"));
+            }
             Self::Create(CreateArgs { change, home }) => {
                 (Change::Create { edit: change.edit(), home: home.clone() }, &change.queue)
             }
@@ -136,8 +169,7 @@ impl Command {
             Self::Resume(PauseArgs { queue, tenant }) => {
                 (tenant.clone().map_or(Change::Resume, Change::Release), queue)
             }
-        };
-        change::run(queue, &change, format).await
+        })
     }
 }
 

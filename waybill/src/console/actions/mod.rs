@@ -9,6 +9,7 @@ mod groups;
 pub(super) mod jobs;
 mod leases;
 mod messages;
+pub(super) mod queues;
 mod retry;
 mod schedules;
 mod send;
@@ -57,6 +58,8 @@ struct Plan {
     steps: Vec<Step>,
     /// These follow if a step has met a broker whose jobs are moving to the others.
     second_look: Vec<Step>,
+    /// Whether the steps themselves deal with a broker that is away, so that none is left out.
+    is_for_cluster: bool,
     /// The address to return to.
     back: String,
 }
@@ -91,12 +94,13 @@ pub(super) struct Tickets {
 
 impl Tickets {
     fn issue(&self, visit: &Visit, plan: Plan) -> Arc<Ticket> {
+        let gaps = if plan.is_for_cluster { BTreeSet::new() } else { visit.gaps.lock().clone() };
         let ticket = Arc::new(Ticket {
             id: format!("{:032x}", rand::random::<u128>()),
             user: visit.viewer.name().map(str::to_owned),
             issued: Instant::now(),
             plan,
-            gaps: visit.gaps.lock().clone(),
+            gaps,
             started: AtomicBool::new(false),
             results: OnceLock::new(),
         });
@@ -150,8 +154,17 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
         "jobs" => jobs::plan(visit).await?,
         "schedule" => schedules::plan(visit)?,
         "reset" => messages::reset(visit).await?,
+        "settings" if visit.has("queue") => queues::change(visit).await?,
         "settings" | "slots" => groups::change(visit).await?,
-        action @ ("pause" | "resume") => groups::pause_or_resume(visit, action).await?,
+        action @ ("pause" | "resume") => {
+            let name = visit.get("group");
+            if queues::is_changed_at_once(visit, name).await? {
+                queues::pause_or_resume(visit, name, action).await?
+            } else {
+                groups::pause_or_resume(visit, action).await?
+            }
+        }
+        action @ ("hold" | "unhold") => queues::hold_or_release(visit, action).await?,
         "redrive" | "redrive-one" => dead_letters::redrive(visit).await?,
         "dismiss" | "dismiss-one" => dead_letters::dismiss(visit).await?,
         "send" => send::plan(visit).await?,

@@ -1,4 +1,4 @@
-//! One `waybill` command for one broker.
+//! One `waybill` command, for one broker or for all.
 //!
 //! The console parses and runs the very words that it shows, so the two cannot drift apart.
 
@@ -10,7 +10,7 @@ use waybill_protocol::remoting::inspect::Change;
 
 use crate::broker::Broker;
 use crate::commands::job::Cluster;
-use crate::commands::{group, lease, message, schedule, topic};
+use crate::commands::{group, lease, message, queue, schedule, topic};
 use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::failure::Failure;
@@ -29,6 +29,8 @@ pub(super) enum Operation {
     Lease(lease::Command),
     #[command(subcommand)]
     Schedule(schedule::Command),
+    #[command(subcommand)]
+    Queue(queue::Command),
 }
 
 /// The words of a command.
@@ -76,6 +78,21 @@ impl CommandLine {
         command.parse(broker)
     }
 
+    /// Parses a command for all brokers.
+    pub(super) fn for_cluster(mut self, visit: &Visit) -> Result<Step, Problem> {
+        let cluster = visit.brokers();
+        let responding = cluster.iter().find(|broker| visit.known_error(broker).is_none());
+        let responding = responding.ok_or_else(|| Problem::unavailable("No broker responds."))?;
+        self.arguments.extend(visit.state.monitor.cluster.tls.arguments());
+        let mut step = self.parse(responding)?;
+        // This option is the whole program's, so the command's own parser does not know it.
+        let addresses = Vec::from_iter(cluster.iter().map(|broker| broker.address.as_str()));
+        let option = format!(" --cluster {}", quote(&addresses.join(",")));
+        step.line += &option;
+        step.logged += &option;
+        Ok(Step { cluster, is_for_manager: !visit.viewer.is_administrator(), ..step })
+    }
+
     pub(super) fn parse(self, broker: &Arc<Broker>) -> Result<Step, Problem> {
         let Self { mut arguments, operand } = self;
         match operand {
@@ -98,13 +115,25 @@ impl CommandLine {
         let logged =
             arguments.iter().take_while(|argument| argument.split('=').next() != Some("--body"));
         let logged = logged.map(|argument| quote(argument)).collect::<Vec<_>>().join(" ");
-        let (broker, change) = (Arc::clone(broker), Change::State);
-        Ok(Step { broker, line, logged, operation, change, queue: -1 })
+        Ok(Step {
+            broker: Arc::clone(broker),
+            cluster: Vec::new(),
+            is_for_manager: true,
+            line,
+            logged,
+            operation,
+            change: Change::State,
+            queue: -1,
+        })
     }
 }
 
 pub(super) struct Step {
     pub(super) broker: Arc<Broker>,
+    /// All brokers, if the step changes the settings of a job queue.
+    cluster: Vec<Arc<Broker>>,
+    /// Whether such a change must stay within the permission MANAGE.
+    is_for_manager: bool,
     /// The command as a user would type it.
     pub(super) line: String,
     /// The command without a message's body.
@@ -149,6 +178,7 @@ impl Step {
             Operation::Lease(lease::Command::Release(args)) => args.release(broker).await,
             Operation::Lease(lease::Command::Extend(args)) => args.apply(broker).await,
             Operation::Group(group::Command::Create(args)) => args.apply(broker).await,
+            Operation::Queue(command) => command.apply(&self.cluster, self.is_for_manager).await,
             Operation::Group(group::Command::Reset(args)) => {
                 let queues = broker.reset(args).await?.len();
                 Ok(format!("{} reset", counted(queues as u64, "queue")))

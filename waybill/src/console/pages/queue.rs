@@ -13,12 +13,13 @@ use super::job::{capitalized, label};
 use crate::commands::group::WorkLimit;
 use crate::commands::queue::setting_rows;
 use crate::console::access::Right;
+use crate::console::actions::queues::editable_settings;
 use crate::console::job_search::JobSearch;
 use crate::console::layout::Page;
 use crate::console::plot::tile;
 use crate::console::problem::Problem;
 use crate::console::visit::{Visit, link};
-use crate::console::widgets::{card, client_link, notices, table};
+use crate::console::widgets::{card, client_link, field, hidden, notices, table};
 use crate::monitor::{Metric, Remedy, Subject, counted, exact};
 
 const TABS: [(&str, &str); 5] = [
@@ -55,6 +56,9 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         }
     };
     let change = html! {
+        @if visit.viewer.manages_queue(&name) {
+            a href=(link("/queue/edit", &[("queue", &name)])) { "Change" } " · "
+        }
         "Underneath: its " a href=(link("/topic", &[("topic", &name)])) { "topic" }
         " and its " a href=(link("/group", &[("group", &name)])) { "group" }
     };
@@ -85,6 +89,31 @@ fn config_of<'a>(
     let mut configs = view.parts.iter().filter_map(|(_, detail)| detail.config.as_ref());
     let config = configs.find(|config| is_queue_group(&config.attributes));
     config.ok_or_else(|| visit.missing("job queue", &view.name))
+}
+
+/// Shows the form with a queue's settings.
+pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
+    let name: String = visit.required("queue")?;
+    visit.viewer.require(&Right::manage_queue(&name))?;
+    let view = GroupView::fetch(visit, &name).await?;
+    let settings = editable_settings(config_of(visit, &view)?);
+    let form = html! {
+        form #settings .fields.grid action="/confirm" {
+            (hidden("action", "settings")) (hidden("queue", &name))
+            @for (setting, value) in &settings {
+                div {
+                    (field(&capitalized(setting.label), setting.option, value, "default"))
+                    small { (setting.meaning) }
+                }
+            }
+            div.buttons {
+                button.primary { "Preview" }
+                a.button.back href=(link("/queue", &[("queue", &name)])) { "Back" }
+            }
+        }
+    };
+    let content = card("Settings", html! { "An empty field stands for the default" }, form);
+    Ok(Page { title: format!("Change {name}"), content, ..Page::default() })
 }
 
 /// Renders the links between the pages of one queue.

@@ -7,6 +7,7 @@ mod dead_letters;
 mod on_call;
 mod pages;
 mod previews;
+mod queue_changes;
 mod queues;
 pub(crate) mod rig;
 mod schedules;
