@@ -78,7 +78,7 @@ def test_a_queue_is_paused_resumed_and_deleted(site):
     queue = site.queue()
     run = queue.job(name="noop")(lambda job: None).send()
     queue.pause()
-    assert run.status().reason.code == "paused"
+    assert (queue.drain(), run.status().state) == (0, "waiting")
     queue.resume()
     assert queue.drain() == 1
     queue.delete()
