@@ -187,6 +187,13 @@ spec:
                   minimum: 1000.0
                   nullable: true
                   type: integer
+                lateAfterMs:
+                  description: "The wait in the queue after which a job counts as late and raises an alert, in\nmilliseconds. If absent, no job is late."
+                  format: int64
+                  maximum: 31536000000.0
+                  minimum: 1000.0
+                  nullable: true
+                  type: integer
                 leases:
                   default: {}
                   description: Lease settings that override the sidecar configuration for this group.

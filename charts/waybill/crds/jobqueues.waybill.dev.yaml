@@ -156,6 +156,16 @@ spec:
                       rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 87600h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('87600h')
+                lateAfter:
+                  description: "The wait in the queue after which a job counts as late, which raises an alert."
+                  maxLength: 32
+                  nullable: true
+                  type: string
+                  x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
+                    - message: must be from 1s to 8760h
+                      rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 maxRetryDelay:
                   description: The longest delay of a retry. Defaults to 1h.
                   maxLength: 32
