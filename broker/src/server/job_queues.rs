@@ -35,10 +35,12 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
             name
         }
     };
-    let parts = core.manage.job_queue_parts(&name);
+    let mut parts = core.manage.job_queue_parts(&name);
+    // The operator asks each broker separately, and any caller may miss the older one.
+    if broker.identity.has_older_peer() {
+        parts.settings_version = None;
+    }
     Ok(ok_json(&Parts {
-        // The operator asks each broker separately, and any caller may miss the older one.
-        settings_version: parts.settings_version.filter(|_| !broker.identity.has_older_peer()),
         has_peers: peers::has_any(broker),
         gives_homes: homes::is_default(broker),
         ..parts

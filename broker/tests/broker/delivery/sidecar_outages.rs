@@ -7,7 +7,7 @@ use waybill_protocol::group_settings::{
     EXPIRE_AFTER, FAIRNESS_KEY, MAX_KEY_LEASES, MAX_LEASES, RESULTS,
 };
 use waybill_protocol::internal::members::{
-    LONG_OUTAGE_END, MemberList, MemberReport, SidecarReport, UPTIME_MS,
+    LONG_OUTAGE_END, MemberList, MemberReport, MemberState, SidecarReport, UPTIME_MS,
 };
 use waybill_protocol::internal::turns::{EndedLeases, LeaseCount};
 use waybill_protocol::job::{
@@ -564,6 +564,7 @@ async fn a_job_that_is_left_to_a_missing_worker_has_a_reason_until_a_new_worker_
         let member = |id: &&str| MemberReport {
             client: (*id).to_owned(),
             group: "g".into(),
+            state: MemberState::Receiving,
             ..Default::default()
         };
         let member_list =

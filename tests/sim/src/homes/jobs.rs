@@ -34,7 +34,7 @@ impl Run {
         let id = |number: usize| format!("{queue}-{number}");
         let mut number: usize = 0;
         while self.sim.now() < end {
-            let earlier = number.checked_sub(ORDER_KEYS).filter(|_| queue == ORDERED);
+            let earlier = if queue == ORDERED { number.checked_sub(ORDER_KEYS) } else { None };
             let job = Job { queue, predecessor: earlier.map(id), ..Job::default() };
             self.jobs.lock().insert(id(number), job);
             self.send_once(queue, number).await;
