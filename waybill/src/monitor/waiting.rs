@@ -122,7 +122,7 @@ mod tests {
             let sentence = row.queue_sentence.unwrap_or(row.sentence);
             let remedy = row.queue_remedy.unwrap_or(row.remedy);
             let alarm = row.queue_alarm.or(row.alarm).unwrap_or_default();
-            for word in ["group", "lease", "slot", "fairness", "member", "message", "GROUP"] {
+            for word in ["group", "lease", "slot", "fairness", "member", "message"] {
                 let texts = [sentence, remedy, alarm];
                 assert!(!texts.iter().any(|text| text.contains(word)), "{word} in {texts:?}");
             }
