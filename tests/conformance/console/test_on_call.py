@@ -63,6 +63,11 @@ def row(page: Any, text: str) -> Any:
     return page.locator("tbody tr", has_text=text)
 
 
+def test_an_open_page_gets_the_sections_of_the_first_queue(page: Any, incident: Incident) -> None:
+    expect(page.locator("header nav a")).to_have_text(["Queues", "Jobs", "Failures", "Schedules"])
+    expect(page.get_by_label("Find a job")).to_have_count(1)
+
+
 def test_why_is_this_customers_job_late(page: Any, incident: Incident) -> None:
     visitor = Visitor(page)
     expect(page.locator("header nav a")).to_have_text(["Queues", "Jobs", "Failures", "Schedules"])
@@ -142,3 +147,18 @@ def test_the_pages_of_a_queue(page: Any, incident: Incident) -> None:
     press(page, "odd")
     expect(page.locator("h1")).to_have_text(f"Job {MARKUP}")
     check(page, "odd-job")
+
+
+def test_a_queue_is_changed(page: Any, incident: Incident) -> None:
+    Visitor(page).click("videos")
+    press(page, "Change")
+    check(page, "settings")
+    page.locator("input[name=tenant-concurrency-limit]").fill("3")
+    press(page, "Preview")
+    shows(page, "waybill queue update videos --tenant-concurrency-limit 3 --cluster")
+    confirm(page, "job queue videos updated")
+    press(page, "Tenants")
+    row(page, "acme").get_by_role("link", name="Hold").click()
+    confirm(page, "holds the tenant")
+    expect(row(page, "acme")).to_contain_text(re.compile("Held.*the tenant is held.*Release"))
+    check(page, "held")

@@ -110,7 +110,7 @@ impl JobSearch {
             (input("Key", "key", "any"))
             (input("Id", "id", "any"))
             (input("Error contains", "error", "any"))
-            (input("Since", "since", "2h, or a UTC time"))
+            (input("Since", "since", "2h, or a time"))
             (input("Until", "until", "now"))
             @if let Some(cause) = self.get("cause") { (hidden("cause", cause)) }
         }

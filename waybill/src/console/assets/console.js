@@ -115,7 +115,17 @@ function isInUse() {
   );
 }
 
+// The first job queue brings its sections and its search to a page that is already open.
+function replaceSections(page) {
+  const [sections, next] = [document, page].map((root) => root.querySelector("header nav"));
+  if (!next || sections.textContent === next.textContent) return;
+  sections.replaceWith(next);
+  document.querySelector("header form")?.remove();
+  document.querySelector(".session").prepend(...page.querySelectorAll("header form"));
+}
+
 function replace(page) {
+  replaceSections(page);
   const next = page.querySelector("main");
   const identity = (element) => element.getAttribute("href") ?? element.textContent;
   const focused = document.activeElement;
