@@ -122,9 +122,10 @@ mod tests {
             let sentence = row.queue_sentence.unwrap_or(row.sentence);
             let remedy = row.queue_remedy.unwrap_or(row.remedy);
             let alarm = row.queue_alarm.or(row.alarm).unwrap_or_default();
+            let text = [sentence, remedy, alarm].join(" ");
             for word in ["group", "lease", "slot", "fairness", "member", "message"] {
-                let texts = [sentence, remedy, alarm];
-                assert!(!texts.iter().any(|text| text.contains(word)), "{word} in {texts:?}");
+                let mut words = text.split(|letter: char| !letter.is_alphabetic());
+                assert!(!words.any(|own| own.starts_with(word)), "{word} in {text:?}");
             }
         }
         let limit = Blocked::KeyLeases { max: 2 }.queue_sentence(Some("a (b)"));

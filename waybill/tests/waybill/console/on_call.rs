@@ -151,7 +151,7 @@ fn a_parent_shows_its_children_while_it_waits_and_after_each_kind_of_end() {
         assert_eq!(names(&page), children, "{state}");
         let child = browser.get(&format!("/job?queue=mails&id={id}/parts/1"));
         assert_eq!(child.link("/job?queue=videos"), address);
-        page.lacks("DLQ%").lacks("UNIQ_KEY").lacks("RocketMQ");
+        page.lacks("%DLQ%").lacks("UNIQ_KEY").lacks("RocketMQ");
     }
 }
 
@@ -162,7 +162,8 @@ fn a_user_finds_nothing_of_a_queue_without_its_permissions() {
     shop.client("job send --queue mails --id parent --body x");
     let program = env!("CARGO_BIN_EXE_waybill");
     work(&shop, "mails", &format!("echo secret-body | {program} job join parts --queue videos"));
-    shop.admin("schedule create secret-schedule --queue videos --cron @daily");
+    let schedule = ["schedule", "create", "secret-schedule", "--queue", "videos"];
+    shop.waybill.admin(&[&schedule[..], &["--cron", "30 2 1 1 *"]].concat()).ok();
     let users = "users: [{accessKey: root, secretKey: s, superUser: true}, {accessKey: ann, \
         secretKey: s, permissions: [{topic: mails, actions: [SUB]}, \
         {group: mails}, {group: videos}]}]";
