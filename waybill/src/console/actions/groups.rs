@@ -34,6 +34,9 @@ async fn begin(visit: &Visit, verb: &str) -> Result<(Plan, String, Answers<Group
 
 /// Plans `pause` or `resume` on the brokers where the group is in the other state.
 pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan, Problem> {
+    if super::queues::is_changed_at_once(visit, visit.get("group")).await? {
+        return super::queues::pause_or_resume(visit, visit.get("group"), action).await;
+    }
     let pauses = action == "pause";
     let (mut plan, name, parts) = begin(visit, if pauses { "Pause" } else { "Resume" }).await?;
     plan.back = visit.jobs_address(&name, "", "");
@@ -69,6 +72,9 @@ pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan,
 
 /// Changes the settings that the request names. An empty value stands for the default.
 pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
+    if visit.has("queue") {
+        return super::queues::change(visit).await;
+    }
     let (mut plan, name, parts) = begin(visit, "Change the settings of").await?;
     let mut warnings = BTreeSet::new();
     for (broker, detail) in &parts {

@@ -154,16 +154,8 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
         "jobs" => jobs::plan(visit).await?,
         "schedule" => schedules::plan(visit)?,
         "reset" => messages::reset(visit).await?,
-        "settings" if visit.has("queue") => queues::change(visit).await?,
         "settings" | "slots" => groups::change(visit).await?,
-        action @ ("pause" | "resume") => {
-            let name = visit.get("group");
-            if queues::is_changed_at_once(visit, name).await? {
-                queues::pause_or_resume(visit, name, action).await?
-            } else {
-                groups::pause_or_resume(visit, action).await?
-            }
-        }
+        action @ ("pause" | "resume") => groups::pause_or_resume(visit, action).await?,
         action @ ("hold" | "unhold") => queues::hold_or_release(visit, action).await?,
         "redrive" | "redrive-one" => dead_letters::redrive(visit).await?,
         "dismiss" | "dismiss-one" => dead_letters::dismiss(visit).await?,
