@@ -184,8 +184,8 @@ async fn every_request_of_a_command_rejects_a_user_who_lacks_one_right() {
 
 #[tokio::test]
 async fn a_read_only_user_gets_through_only_with_queries() {
-    let verbs =
-        "GET QUERY LIST DESCRIBE VIEW SEARCH BROWSE COUNT INSPECT STATUS STATUSES POLLING READ";
+    let verbs = "GET QUERY LIST DESCRIBE VIEW SEARCH BROWSE COUNT INSPECT STATUS STATUSES POLLING \
+        READ TALLY STATS";
     // These create a group, return keys, or serve only consumers and Waybill's own servers.
     let exceptions = [
         GET_SUBSCRIPTIONGROUP_CONFIG,
