@@ -112,6 +112,10 @@ impl Site {
             .unwrap();
         config.authentication_enabled = true;
         config.users_file_path = users.display().to_string();
+        // It needs keys of its own to get peers later.
+        let keys = dir.path().join("keys.yaml");
+        std::fs::write(&keys, "{accessKey: root, secretKey: secret}").unwrap();
+        config.broker_credentials_path = keys.display().to_string();
         let broker = open(config, &clock, &disk);
         let rig = Rig { dir, clock, broker, peer: Peer::local() };
         for name in ["plain", "delayed", "kept", "fair"] {
