@@ -12,7 +12,7 @@ use crate::endpoint::{Endpoint, EndpointOption};
 use crate::failure::Failure;
 use crate::monitor::{
     Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
-    count_text, nearest_text, pace, queue_count_text,
+    count_text, nearest_text, pace,
 };
 use crate::output::{self, Format};
 use crate::terminal::{self, Keys, Size};
@@ -175,8 +175,7 @@ fn text(monitor: &Monitor, max: usize, columns: usize) -> String {
     for notice in snapshot.notices.iter().take(max) {
         let mark = if notice.severity == Severity::Critical { "!!" } else { " !" };
         let nearest = nearest_text(notice.nearest_topic.as_deref());
-        let (title, reason) = notice.texts();
-        let line = printable(&format!("{mark} {title}. {reason}{nearest}"));
+        let line = printable(&format!("{mark} {}. {}{nearest}", notice.title, notice.reason));
         out += &(terminal::wrap(&line, columns) + "\n");
     }
     if snapshot.notices.is_empty() {
@@ -262,9 +261,7 @@ fn reason_lines(snapshot: &Snapshot) -> Vec<String> {
         let Some(backlog) = snapshot.backlogs.get(group) else { continue };
         for jobs in backlog.waiting().reasons() {
             if jobs.reason.alarm().is_none() {
-                let is_queue = snapshot.job_queues.contains(group);
-                let text = if is_queue { queue_count_text } else { count_text };
-                lines.push(format!("In {}, {}", printable(group), text(jobs, group)));
+                lines.push(format!("In {}, {}", printable(group), count_text(jobs, group)));
             }
         }
     }

@@ -113,9 +113,9 @@ def test_each_queue_sees_the_slots_that_are_left_for_it(cluster):
     jobs = worker.receive() + worker.receive()
     worker.send("b", 5)
     until("the other jobs show", lambda: "2 running in other queues" in worker.describe("b"))
-    assert "[slots]" not in worker.describe("b")
+    assert "all slots are busy" not in worker.describe("b")
     assert worker.receive()[0]["topic"] == "b"
-    until("no slot is free", lambda: "[slots]" in worker.describe("b"))
+    until("no slot is free", lambda: "all slots are busy" in worker.describe("b"))
 
     worker.sidecar.call(f"topics/a/groups/a/jobs/{jobs[0]['messageId']}/cancel", {})
     kind, stop = worker.next_event()
@@ -125,7 +125,7 @@ def test_each_queue_sees_the_slots_that_are_left_for_it(cluster):
     worker.open_stream(concurrency=3, stuck=1)
     until("the stuck slot shows", lambda: "1 of 3 slots stuck" in worker.describe("b"))
     worker.report("ack", jobs[1])
-    until("a slot is free", lambda: "[slots]" not in worker.describe("b"))
+    until("a slot is free", lambda: "all slots are busy" not in worker.describe("b"))
 
 
 def test_the_loss_of_one_permission_takes_no_job_of_another_queue(cluster, folder):

@@ -50,7 +50,7 @@ pub(crate) struct Notice {
     /// Whether the notice names a user, which only administrators may see.
     #[serde(skip)]
     pub(crate) names_user: bool,
-    /// The title and the reason for people, if the group is a job queue. JSON keeps the others.
+    /// The title and the reason in the console, if the group is a job queue.
     #[serde(skip)]
     pub(super) queue_texts: Option<(String, String)>,
 }
@@ -76,7 +76,7 @@ impl Notice {
         Self { queue_texts: Some((format!("{queue} {title}"), reason.into())), ..self }
     }
 
-    /// Returns the title and the reason as people read them.
+    /// Returns the title and the reason as the console shows them.
     pub(crate) fn texts(&self) -> (&str, &str) {
         match &self.queue_texts {
             Some((title, reason)) => (title, reason),

@@ -30,8 +30,8 @@ pub(crate) use figures::{Metric, Subject, compact, counted, exact, span};
 pub(crate) use members::{Member, Members, job_name};
 pub(crate) use snapshot::Snapshot;
 pub(crate) use waiting::{
-    count_text, failing_text, lacks_group, missing_text, nearest_text, queue_count_text,
-    queue_remedy_text, reason_text, remedy_text, slot_share,
+    count_text, failing_text, lacks_group, missing_text, nearest_text, queue_remedy_text,
+    reason_text, remedy_text, slot_share,
 };
 pub(crate) use waybill_admin::views::view as request;
 

@@ -3,8 +3,8 @@
 //! [`ReasonRow`](super::ReasonRow) explains the columns. `until` names the field with the end of
 //! the wait, in Unix milliseconds. After a change, run `make docs`.
 //!
-//! JSON carries `sentence`, `remedy` and `alarm`, so they stay as they were released. People who
-//! look at a job queue read the columns that begin with `queue_`.
+//! JSON and the commands print `sentence`, `remedy` and `alarm`, so they stay as they were
+//! released. For a job queue, the console shows the columns that begin with `queue_`.
 
 super::row::reasons! {
     // The job.

@@ -17,7 +17,7 @@ use super::{NameArgs, missing, path, placement, reword, setting_rows};
 use crate::commands::group::WorkLimit;
 use crate::endpoint::{self, Endpoint};
 use crate::failure::Failure;
-use crate::monitor::{Member, Members, queue_count_text};
+use crate::monitor::{Member, Members, count_text};
 use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
@@ -60,7 +60,7 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     output::print(format, &description, |_| {
         let mut blocks = vec![counts(&queue)];
         blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-        blocks.extend(reasons.iter().map(|jobs| queue_count_text(jobs, name)));
+        blocks.extend(reasons.iter().map(|jobs| in_queue_commands(count_text(jobs, name))));
         blocks.extend([workers(&members, &backlog), settings(&group, &members)]);
         blocks.extend(queue.ceilings.as_ref().map(ceilings));
         blocks.join("\n\n")
@@ -88,6 +88,21 @@ async fn through(endpoint: Endpoint<'_>, name: &str) -> Result<Found, Failure> {
     let mut queue: Queue = found.map_err(|failure| reword(failure, name))?;
     let unavailable = endpoint::unavailable(queue.unavailable.take());
     Ok((queue, endpoint::require_all(&unavailable, "the output lacks")))
+}
+
+/// Rewrites a remedy, which names the commands for a consumer group. The sentence before it stays
+/// as it was released, since scripts search for it.
+fn in_queue_commands(text: String) -> String {
+    const COMMANDS: [(&str, &str); 7] = [
+        ("`waybill group ", "`waybill queue "),
+        ("`waybill message retry`", "`waybill job retry`"),
+        ("group's `--retry-delays`", "queue's `--retry-delay`"),
+        (" --max-leases N", " --concurrency-limit N"),
+        (" --max-rate N", " --rate-limit N"),
+        (" --max-key-leases N", " --tenant-concurrency-limit N"),
+        (" --max-key-rate N", " --tenant-rate-limit N"),
+    ];
+    COMMANDS.iter().fold(text, |text, (of_group, of_queue)| text.replace(of_group, of_queue))
 }
 
 fn counts(queue: &Queue) -> String {
