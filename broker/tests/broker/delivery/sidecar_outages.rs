@@ -567,11 +567,10 @@ async fn a_job_that_is_left_to_a_missing_worker_has_a_reason_until_a_new_worker_
             state: MemberState::Receiving,
             ..Default::default()
         };
-        let member_list =
-            Some(MemberList { version, members: clients.iter().map(member).collect() });
+        let members = MemberList { version, members: clients.iter().map(member).collect() };
         let clients = VouchBody { sidecar_id: "next".into(), ..Default::default() };
         let liveness = VouchRequest { clients, addresses: Default::default() };
-        let body = SidecarReport { liveness, member_list, reached_ms: [].into() };
+        let body = SidecarReport { liveness, member_list: Some(members), reached_ms: [].into() };
         rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
         let answer = rig.ok(Explanation::request(Command::request(own::COUNT_MESSAGES))).await;
         let waiting = Explanation::of(&answer).unwrap().groups["g"].waiting();
