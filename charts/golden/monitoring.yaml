@@ -1070,6 +1070,40 @@ spec:
         summary: Most attempts of group {{ $labels.consumer_group }} fail
         description: Its jobs are retried, and become dead letters after their last attempt.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybilljobsfail
+    - alert: WaybillFunctionFails
+      expr: "(\n  sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"}[15m])) >= 3\n  > 3 * sum by (namespace, consumer_group, function)\
+        \ (increase(waybill_function_outcomes_total{outcome=\"succeeded\"}[15m]))\n  or sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"\
+        }[6h])) >= 3\n  and sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"}[1h])) > 0\n  unless sum by (namespace, consumer_group, function)\
+        \ (increase(waybill_function_outcomes_total{outcome=\"succeeded\"}[6h])) > 0\n)\nand on (namespace, consumer_group)\nsum by (namespace, consumer_group) (increase(waybill_function_outcomes_total{outcome=\"\
+        succeeded\"}[6h])) > 0"
+      for: 10m
+      labels:
+        severity: warning
+      annotations:
+        summary: Most attempts of the function {{ $labels.function }} in {{ $labels.consumer_group }} fail
+        description: Its jobs are retried, and fail for good after their last attempt.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillfunctionfails
+    - alert: WaybillWorkerStuck
+      expr: "max by (namespace, consumer_group, function) (waybill_function_silence_seconds) > 300\n> 5 * histogram_quantile(1, sum by (namespace, consumer_group, function, le) (waybill_function_run_seconds_bucket))\n\
+        and sum by (namespace, consumer_group, function) (waybill_function_run_seconds_count) >= 10\nor max by (namespace, consumer_group, function) (waybill_function_silence_seconds) > 600\nand on (namespace,\
+        \ consumer_group) (\n  sum by (namespace, consumer_group) (delta(rocketmq_consumer_lag_messages[10m]))\n  >= 10 * sum by (namespace, consumer_group) (rocketmq_consumer_inflight_messages)\n  unless\
+        \ sum by (namespace, consumer_group) (increase(waybill_function_run_seconds_count[1h])) > 0\n)"
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: A worker of {{ $labels.consumer_group }} seems stuck in the function {{ $labels.function }}
+        description: An attempt has neither ended nor reported progress for {{ $value | humanizeDuration }}.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillworkerstuck
+    - alert: WaybillJobsLate
+      expr: "max by (namespace, topic, consumer_group) (\n  waybill_job_oldest_waiting_seconds > waybill_job_late_after_seconds\n)"
+      for: 2m
+      labels:
+        severity: warning
+      annotations:
+        summary: Jobs of {{ $labels.consumer_group }} wait longer than the queue allows
+        description: The oldest has waited for {{ $value | humanizeDuration }}.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilljobslate
     - alert: WaybillWorkersDie
       expr: 'sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome="lost"}[10m]))
 
