@@ -103,7 +103,8 @@ def test_a_returning_broker_learns_of_a_pause_first(cluster: Homes, away: Any) -
 
 def test_the_consoles_changes_reach_a_returning_broker(cluster: Homes, folder: Path) -> None:
     JobQueue(cluster, "q")
-    last = cluster.brokers[-1]
+    # The console would ask this one first, and has not noticed its end yet.
+    absent = min(cluster.brokers, key=lambda broker: broker.address)
     console = ports.address()
     brokers = [word for broker in cluster.brokers for word in ("--broker", broker.address)]
 
@@ -116,11 +117,11 @@ def test_the_consoles_changes_reach_a_returning_broker(cluster: Homes, folder: P
 
     with servers.serving(folder / "console", "console", "--listen", console, *brokers):
         until("the first sample", lambda: b"queue=q" in servers.fetch(console, "/")[1])
-        with killed(last):
+        with killed(absent):
             confirm("action=pause&group=q")
             confirm("action=settings&queue=q&retries=1")
             confirm("action=settings&group=q&max-leases=4")
-    until("it has all changes", lambda: settings_at(last) == (True, 1, 4))
+    until("it has all changes", lambda: settings_at(absent) == (True, 1, 4))
 
 
 def test_changes_in_different_outages_merge(cluster: Homes) -> None:

@@ -88,7 +88,7 @@ pub(super) async fn pause_or_resume(
     let (mut plan, parts) = begin(visit, title, name).await?;
     if configs(&parts).iter().any(|config| config.consume_enable == pauses) {
         let line = CommandLine::new(&format!("queue {action}")).operand(name);
-        plan.steps.push(line.for_cluster(visit)?);
+        plan.steps.push(line.for_cluster(visit, &parts)?);
     }
     let counts = JobSource::new(visit, name, name).counts().await.unwrap_or_default().counts;
     let waiting = counted(counts.waiting, "waiting job");
@@ -121,7 +121,7 @@ pub(super) async fn hold_or_release(visit: &Visit, action: &str) -> Result<Plan,
     };
     if configs(&parts).iter().any(differs) {
         let line = CommandLine::new(if holds { "queue pause" } else { "queue resume" });
-        plan.steps.push(line.operand(&name).option("tenant", tenant).for_cluster(visit)?);
+        plan.steps.push(line.operand(&name).option("tenant", tenant).for_cluster(visit, &parts)?);
     }
     plan.effects.push(if holds {
         format!("{name} will start no jobs of {shown}. Its running jobs will go on.")
@@ -134,7 +134,7 @@ pub(super) async fn hold_or_release(visit: &Visit, action: &str) -> Result<Plan,
 /// Changes the settings that the request names. An empty value stands for the default.
 pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
     let name: String = visit.required("queue")?;
-    let (mut plan, _) = begin(visit, format!("Change the settings of {name}"), &name).await?;
+    let (mut plan, parts) = begin(visit, format!("Change the settings of {name}"), &name).await?;
     let queue = find(visit, &name).await?;
     let config = queue.group.as_ref().ok_or_else(|| visit.missing("job queue", &name))?;
     let mut line = CommandLine::new("queue update").operand(&name);
@@ -150,7 +150,7 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
     if plan.effects.is_empty() {
         return Ok(plan);
     }
-    let step = line.for_cluster(visit)?;
+    let step = line.for_cluster(visit, &parts)?;
     let mut wanted = config.clone();
     if let Operation::Queue(command) = &step.operation
         && let Some(settings) = command.new_settings()

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use clap::Parser;
 use waybill_admin::messages;
-use waybill_protocol::remoting::inspect::Change;
+use waybill_protocol::remoting::inspect::{Change, GroupDetail};
 
 use crate::broker::Broker;
 use crate::commands::job::Cluster;
 use crate::commands::{group, lease, message, queue, schedule, topic};
 use crate::console::problem::Problem;
-use crate::console::visit::Visit;
+use crate::console::visit::{Answers, Visit};
 use crate::failure::Failure;
 use crate::monitor::counted;
 use crate::output::quote;
@@ -78,11 +78,16 @@ impl CommandLine {
         command.parse(broker)
     }
 
-    /// Parses a command for all brokers.
-    pub(super) fn for_cluster(mut self, visit: &Visit) -> Result<Step, Problem> {
+    /// Parses a command for all brokers. One that has just given its part of the queue judges it,
+    /// since the last sample may not know of an outage yet.
+    pub(super) fn for_cluster(
+        mut self,
+        visit: &Visit,
+        parts: &Answers<GroupDetail>,
+    ) -> Result<Step, Problem> {
         let cluster = visit.brokers();
-        let responding = cluster.iter().find(|broker| visit.known_error(broker).is_none());
-        let responding = responding.ok_or_else(|| Problem::unavailable("No broker responds."))?;
+        let holder = parts.iter().find(|(_, part)| part.config.is_some());
+        let (responding, _) = holder.ok_or_else(|| Problem::unavailable("No broker responds."))?;
         self.arguments.extend(visit.state.monitor.cluster.tls.arguments());
         let mut step = self.parse(responding)?;
         // This option is the whole program's, so the command's own parser does not know it.
