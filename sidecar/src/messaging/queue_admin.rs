@@ -211,7 +211,7 @@ impl Messaging {
     /// Returns whether the caller has no more than MANAGE.
     ///
     /// Without authorization, only the network keeps a pod from the brokers. So this port offers
-    /// their power only to a user who has the permission anyway, or where a key says so.
+    /// their power only to a user with the permission, or if `queueManagementEnabled` is set.
     fn admit_manager(
         &self,
         caller: &Caller,

@@ -29,7 +29,7 @@ impl Appender {
         Usage { jobs: stated.jobs.min(ceilings.jobs), bytes: stated.bytes.min(ceilings.bytes) }
     }
 
-    /// The ceilings apply here, at each send, so it does not matter who has written a bound.
+    /// The ceilings apply at each send, so they limit a bound from any source.
     #[inline(never)]
     pub(super) fn ceilings(&self, topic: &TopicInfo) -> Usage {
         // A lite topic may never have a reader.
