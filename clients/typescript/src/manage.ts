@@ -3,9 +3,11 @@ import { hasCode, isQueueMissing, Unavailable } from "./errors.js";
 import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { type Status, statusOf } from "./status.js";
+import { timeOf } from "./time.js";
 import type * as wire from "./wire.js";
 
 const PAGE_JOBS = 200;
+const CONDITIONS = ["function", "tenant", "error", "cause", "since", "until"] as const;
 
 /** The number of jobs in each state. Snoozed jobs count as `retrying`. */
 export type Counts = Record<Exclude<wire.Job["state"], "finished">, number>;
@@ -17,6 +19,12 @@ export interface Selection {
   tenant?: string | undefined;
   /** A part of the last error. */
   error?: string | undefined;
+  /** The cause of the failure, as the console and `waybill job list --by cause` name it. */
+  cause?: string | undefined;
+  /** The earliest time of a job's end, or else of its arrival. */
+  since?: Date | undefined;
+  /** The first such time that is too late. */
+  until?: Date | undefined;
 }
 
 /** The options of a list. */
@@ -39,12 +47,9 @@ export async function* listJobs(
   queue: RemoteQueue,
   options: ListOptions,
 ): AsyncGenerator<Status, void> {
-  checkOptions(options, ["state", "function", "tenant", "error", "arguments"]);
-  const query = new URLSearchParams({
-    state: options.state,
-    max: String(PAGE_JOBS),
-    ...conditionsOf(options),
-  });
+  checkOptions(options, ["state", ...CONDITIONS, "arguments"]);
+  const query = new URLSearchParams({ state: options.state, max: String(PAGE_JOBS) });
+  for (const [name, value] of Object.entries(conditionsOf(options))) query.set(name, String(value));
   if (options.arguments) query.set("include", "message");
   let unavailable;
   for (;;) {
@@ -71,16 +76,34 @@ export function readWithMessage(queue: RemoteQueue, id: string): Promise<wire.Jo
 }
 
 export function redriveJobs(queue: RemoteQueue, selection: Selection): Promise<number> {
-  checkOptions(selection, ["function", "tenant", "error"]);
+  checkOptions(selection, CONDITIONS);
   const conditions = conditionsOf(selection);
-  // A variable that happens to be unset must not select every job.
-  const unset = Object.entries(selection).find(([, value]) => value === undefined);
-  if (unset) throw new TypeError(`${unset[0]} is undefined; give it a value, or leave it out`);
+  checkSet(selection);
   return changeJobs(
     queue,
     "redrive",
     Object.keys(conditions).length > 0 ? conditions : { all: true },
   );
+}
+
+/** Pauses or resumes a queue, or one of its tenants. */
+export function pauseOrResume(
+  queue: RemoteQueue,
+  verb: "pause" | "resume",
+  scope: Pick<Selection, "tenant">,
+): Promise<void> {
+  checkOptions(scope, ["tenant"]);
+  checkSet(scope);
+  return queue.manage(verb, scope);
+}
+
+/** A variable that happens to be unset must not select every job. */
+function checkSet(selection: Selection): void {
+  for (const [name, value] of Object.entries(selection)) {
+    if (value === undefined || value === null) {
+      throw new TypeError(`${name} is ${String(value)}; give it a value, or leave it out`);
+    }
+  }
 }
 
 /** Applies an action to the selected jobs, and returns their number. */
@@ -116,16 +139,16 @@ export async function changeJobs(
   return count;
 }
 
-function conditionsOf({ function: target, tenant, error }: Selection): Record<string, string> {
+function conditionsOf(selection: Selection): wire.Conditions {
+  const { function: target, tenant, error, cause } = selection;
   const tag = typeof target === "object" ? (target as { name?: unknown }).name : target;
   if (target !== undefined && typeof tag !== "string") {
     throw new TypeError("function must be a result of queue.job(), or its name");
   }
-  const entries = Object.entries({ tag, tenant, error });
-  return Object.fromEntries(entries.filter(([, value]) => value !== undefined)) as Record<
-    string,
-    string
-  >;
+  const since = timeOf("since", selection.since);
+  const until = timeOf("until", selection.until);
+  const entries = Object.entries({ tag, tenant, error, cause, since, until });
+  return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
 }
 
 function get<Response>(queue: RemoteQueue, path: string): Promise<Response | undefined> {

@@ -11,6 +11,7 @@ import {
   type Counts,
   listJobs,
   type ListOptions,
+  pauseOrResume,
   redriveJobs,
   type Selection,
 } from "./manage.js";
@@ -174,14 +175,17 @@ export class Queue {
     await this.remote.update(changes);
   }
 
-  /** Lets no further job start. Like `resume` and `delete`, it needs the permission MANAGE. */
-  async pause(): Promise<void> {
-    await this.remote.manage("pause");
+  /**
+   * Lets no further job start, or none of one tenant. Like `resume` and `delete`, it needs the
+   * permission MANAGE.
+   */
+  async pause(scope: { tenant?: string } = {}): Promise<void> {
+    await pauseOrResume(this.remote, "pause", scope);
   }
 
-  /** Lets jobs start again. */
-  async resume(): Promise<void> {
-    await this.remote.manage("resume");
+  /** Ends the queue's pause, or the hold of one tenant. */
+  async resume(scope: { tenant?: string } = {}): Promise<void> {
+    await pauseOrResume(this.remote, "resume", scope);
   }
 
   /** Deletes the queue with all its jobs and results, if it exists. */

@@ -80,9 +80,9 @@ export class RemoteQueue {
   }
 
   /** Pauses or resumes the queue. */
-  async manage(verb: "pause" | "resume"): Promise<void> {
+  async manage(verb: "pause" | "resume", body: object): Promise<void> {
     const { connection } = this;
-    await connection.repeat(() => connection.request(`/queues/${this.name}/${verb}`, {}));
+    await connection.repeat(() => connection.request(`/queues/${this.name}/${verb}`, body));
   }
 
   /** Deletes the queue. One that is missing counts as deleted, so a retry is safe. */

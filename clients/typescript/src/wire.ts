@@ -155,6 +155,9 @@ export interface Conditions {
   tag?: string;
   tenant?: string;
   error?: string;
+  cause?: string;
+  since?: number;
+  until?: number;
   all?: boolean;
 }
 

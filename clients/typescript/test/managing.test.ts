@@ -149,6 +149,28 @@ describe("code", { concurrency: 4 }, () => {
     assert.equal((await queue.counts()).waiting, 213);
   });
 
+  it("holds one tenant, and selects jobs by cause and time", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const charge = queue.job<{ error: string }>("charge", ({ error }) => {
+      throw new Fail(error);
+    });
+    const held = await charge.send({ error: "no card 1" }, { tenant: "acme" });
+    await charge.send({ error: "no bank" });
+    await assert.rejects(queue.pause({ tenant: undefined as never }), /tenant is undefined/);
+    await queue.pause({ tenant: "acme" });
+    assert.equal(await queue.drain(), 1);
+    await queue.resume({ tenant: "acme" });
+    assert.equal(await queue.drain(), 1);
+
+    const hourAgo = new Date(Date.now() - 3_600_000);
+    const cause = "no card #";
+    const [found, ...others] = await all(queue.jobs({ state: "failed", cause, since: hourAgo }));
+    assert.deepEqual([found?.id, others], [held.id, []]);
+    assert.deepEqual(await all(queue.jobs({ state: "failed", until: hourAgo })), []);
+    assert.equal(await queue.redrive({ since: new Date(Date.now() + 3_600_000) }), 0);
+    assert.equal(await queue.redrive({ cause, since: hourAgo }), 1);
+  });
+
   it("is told when a broker's jobs are missing", async (t) => {
     const scene = await Scene.open(t, server);
     await scene.queue.job("one").send();
