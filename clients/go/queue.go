@@ -133,6 +133,30 @@ func (q *Queue) path() string      { return "/queues/" + url.PathEscape(q.name) 
 func (q *Queue) topicPath() string { return "/topics/" + url.PathEscape(q.name) }
 func (q *Queue) groupPath() string { return q.topicPath() + "/groups/" + url.PathEscape(q.name) }
 
+// Pause lets no further job start, while sends and running jobs go on. The queue must exist. Like
+// [Queue.Resume] and [Queue.Delete], it needs the permission MANAGE.
+func (q *Queue) Pause(ctx context.Context) error { return q.manage(ctx, "pause") }
+
+// Resume lets jobs start again.
+func (q *Queue) Resume(ctx context.Context) error { return q.manage(ctx, "resume") }
+
+func (q *Queue) manage(ctx context.Context, verb string) error {
+	call := request{method: http.MethodPost, path: q.path() + "/" + verb, body: struct{}{}}
+	return q.client.call(ctx, call, nil)
+}
+
+// Delete deletes the queue with all its jobs and results, if it exists. Stop its workers and
+// senders first, because their next call creates it again.
+func (q *Queue) Delete(ctx context.Context) error {
+	err := q.client.call(ctx, request{method: http.MethodDelete, path: q.path()}, nil)
+	// The repeat of a call whose response was lost finds no queue.
+	if err != nil && !hasCode(err, "QUEUE_NOT_FOUND") {
+		return err
+	}
+	q.openAt.Store(nil)
+	return nil
+}
+
 // open makes one try to create the queue, unless it is known to exist.
 func (q *Queue) open(ctx context.Context) error {
 	connection, err := q.client.connection()

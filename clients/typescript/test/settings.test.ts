@@ -49,6 +49,28 @@ describe("settings", { concurrency: 4 }, () => {
     await assert.rejects(scene.queue.update({ rateLimit: NaN }), RangeError);
   });
 
+  it("include a pause, and end with the queue's deletion", async (t) => {
+    const scene = await Scene.open(t, server);
+    const { queue } = scene;
+    const noop = queue.job("noop", () => undefined);
+    await assert.rejects(queue.pause(), { code: "QUEUE_NOT_FOUND" });
+    const run = await noop.send();
+    await queue.pause();
+    assert.deepEqual([await queue.drain(), (await run.status()).state], [0, "waiting"]);
+    await queue.resume();
+    assert.equal(await queue.drain(), 1);
+
+    await noop.send();
+    await queue.pause();
+    let losses = 1;
+    scene.loses = () => losses-- > 0;
+    await queue.delete();
+    await assert.rejects(queue.resume(), { code: "QUEUE_NOT_FOUND" });
+    // The new queue has neither the old one's job nor its pause.
+    await noop.send();
+    assert.equal(await queue.drain(), 1);
+  });
+
   it("let a job snooze for a year", async (t) => {
     const { queue } = await Scene.open(t, server);
     const patient = queue.job("patient", () => {

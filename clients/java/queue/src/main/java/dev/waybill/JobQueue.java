@@ -78,6 +78,27 @@ public final class JobQueue {
         .asBoolean();
   }
 
+  /**
+   * Lets no further job start, while sends and running jobs go on. The queue must exist. Like
+   * {@link #resume} and {@link #delete}, it needs the permission MANAGE.
+   */
+  public void pause() {
+    remote.connection.call(() -> remote.manage("pause"));
+  }
+
+  /** Lets jobs start again. */
+  public void resume() {
+    remote.connection.call(() -> remote.manage("resume"));
+  }
+
+  /**
+   * Deletes the queue with all its jobs and results, if it exists. Stop its workers and senders
+   * first, because their next call creates it again.
+   */
+  public void delete() {
+    remote.delete();
+  }
+
   /** Adds a hook around each attempt. The first is the outermost. */
   public void aroundJob(Hook hook) {
     jobHooks.add(hook);

@@ -52,6 +52,23 @@ final class RemoteQueue implements Batcher.Operation {
     return this;
   }
 
+  /** Makes one try to pause or resume the queue. */
+  JsonNode manage(String verb) throws InterruptedException {
+    return connection.request("POST", "/queues/" + name + "/" + verb, Json.object());
+  }
+
+  /** A missing queue counts as deleted, since the response to an earlier try may be lost. */
+  void delete() {
+    try {
+      connection.call(() -> connection.request("DELETE", "/queues/" + name, Json.object()));
+    } catch (RejectedException error) {
+      if (!error.code().equals("QUEUE_NOT_FOUND")) {
+        throw error;
+      }
+    }
+    exists = false;
+  }
+
   /** Makes one try of a call that needs these queues. The next try creates a deleted one again. */
   static JsonNode request(List<RemoteQueue> queues, String method, String path, JsonNode body)
       throws InterruptedException {
