@@ -38,6 +38,38 @@ def test_each_job_captures_its_own_records(site, options):
         assert begun == "begun" and record.endswith(f" WARNING shop: from {name}")
 
 
+CRASHING_APP = """
+import os, pathlib, signal, time, waybill
+queue = waybill.Queue("q", retries=0)
+
+@queue.job
+def talk(job):
+    print("a long line of an earlier job in this process", file=job, flush=True)
+
+@queue.job
+def crash(job):
+    job.write("begun ü, ")
+    while not pathlib.Path("go").exists():
+        time.sleep(0.005)
+    job.write("last words")
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_the_last_words_of_a_killed_child_are_kept(site):
+    (site.folder / "crashing.py").write_text(CRASHING_APP)
+    queue = site.queue(retries=0)
+    talk, crash = (queue.job(name=tag)(lambda job: None) for tag in ("talk", "crash"))
+    site.start("-m", "waybill", "crashing", "--processes", "1")
+    talk.send().result()
+    run = crash.send()
+    first = next(run.output())
+    (site.folder / "go").touch()
+    rest = [(part.text, part.gap) for part in run.output(after=first.cursor)]
+    assert (first.text, rest) == ("begun ü, ", [("last words", False)])
+    assert "SIGKILL" in run.status().error
+
+
 def test_a_reader_resumes_at_a_cursor_and_need_not_follow(site):
     queue = site.queue()
 

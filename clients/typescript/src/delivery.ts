@@ -9,7 +9,7 @@ import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
 import { joinChildren, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
-import { capture, OutputWriter } from "./output.js";
+import { capture, type OutputSink, OutputWriter } from "./output.js";
 import type { ProgressBox } from "./progress-box.js";
 import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
@@ -45,6 +45,8 @@ export interface ServedQueue {
 export interface Source extends ServedQueue {
   reports: Reports;
   keeper?: Keeper;
+  /** In a child, the worker sends the output. */
+  newOutput?: () => OutputSink;
   /** A test has no newer workers to which it could leave a job with an unknown argument. */
   isTest?: boolean;
 }
@@ -69,7 +71,7 @@ export class Delivery extends Job {
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
   #progressBox?: ProgressBox;
-  #output?: OutputWriter;
+  #output?: OutputSink;
   #joinShapes?: Map<string, string>;
   #openJoins = 0;
   #isForNewerCode = false;
@@ -222,7 +224,8 @@ export class Delivery extends Job {
   protected override writeOutput(text: string): void {
     if (this.#hasEnded) return;
     const { warn } = this.#queue.connection;
-    this.#output ??= new OutputWriter(this.#reports.output, this.#message, warn);
+    this.#output ??=
+      this.#source.newOutput?.() ?? new OutputWriter(this.#reports.output, this.#message, warn);
     this.#output.write(text);
   }
 

@@ -1,4 +1,5 @@
 // The text that a job writes: sends it in the background, and captures what the job logs.
+import { StringDecoder } from "node:string_decoder";
 import type { Batcher } from "./batcher.js";
 import { runningJob } from "./depth.js";
 import { Unavailable } from "./errors.js";
@@ -7,8 +8,12 @@ import type * as wire from "./wire.js";
 
 const PAUSE_MS = 200;
 const CALL_CHARACTERS = 256 << 10;
-/** With this much, the server reaches its limit, and records the gap itself. */
-const UNSENT_CHARACTERS = (4 << 20) + 1;
+/**
+ * With this much, the server reaches its limit, and records the gap itself.
+ *
+ * @internal
+ */
+export const UNSENT_CHARACTERS = (4 << 20) + 1;
 const LAST_WORDS_MS = 5000;
 
 /** A part of what a job has written. */
@@ -33,11 +38,21 @@ export interface OutputEntry {
 }
 
 /**
+ * Takes the text of one delivery.
+ *
+ * @internal
+ */
+export interface OutputSink {
+  write(text: string): void;
+  finish(): Promise<void>;
+}
+
+/**
  * Collects the text of one delivery, and sends it.
  *
  * @internal
  */
-export class OutputWriter {
+export class OutputWriter implements OutputSink {
   readonly #ended = new AbortController();
   #unsent = "";
   #sentBytes = 0;
@@ -118,11 +133,18 @@ export function capture(message: wire.Received, write: (text: string) => void): 
   isInstalled = true;
   for (const stream of [process.stdout, process.stderr]) {
     const original = stream.write.bind(stream) as (...parts: unknown[]) => boolean;
+    // The chunks of a piped program may end in the middle of a character.
+    const decoders = new WeakMap<wire.Received, StringDecoder>();
+    const decode = (job: wire.Received, bytes: Uint8Array) => {
+      const decoder = decoders.get(job) ?? new StringDecoder();
+      decoders.set(job, decoder);
+      return decoder.write(bytes);
+    };
     stream.write = (chunk: unknown, ...rest: unknown[]) => {
       const job = runningJob.getStore();
       const copy = job && capturing.get(job);
       if (typeof chunk === "string") copy?.(chunk);
-      else if (chunk instanceof Uint8Array) copy?.(Buffer.from(chunk).toString());
+      else if (job && chunk instanceof Uint8Array) copy?.(decode(job, chunk));
       return original(chunk, ...rest);
     };
   }

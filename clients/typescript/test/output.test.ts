@@ -39,6 +39,28 @@ describe("output", { concurrency: 4 }, () => {
     });
   }
 
+  it("has whole characters, and the last words of a child that is killed", async (t) => {
+    const scene = await Scene.open(t, server, { retries: 0 });
+    const folder = scene.application("");
+    const code = `
+      import { Queue } from "waybill-queue";
+      const queue = new Queue("${scene.name}", { captureLogs: true });
+      queue.job("flood", (_, job) => {
+        for (let count = 0; count < 5000; count++) job.write("x");
+      });
+      queue.job("crash", () => {
+        for (const byte of Buffer.from("日本")) process.stdout.write(Buffer.of(byte));
+        process.kill(process.pid, "SIGKILL");
+      });
+      await queue.work({ processes: 1 });`;
+    writeFileSync(join(folder, "app.mjs"), code);
+    scene.start(folder, ["app.mjs"]);
+    for (const [name, text] of Object.entries({ flood: "x".repeat(5000), crash: "日本" })) {
+      const run = await scene.queue.job(name).send();
+      assert.equal(await textOf(run.output()), text);
+    }
+  });
+
   it("can be read without following, and from a cursor", async (t) => {
     const scene = await Scene.open(t, server);
     const talk = scene.queue.job("talk", async (_, job) => {

@@ -43,6 +43,14 @@ def key_of(session: str, delivery: str) -> int:
     return zlib.crc32(f"{session} {delivery}".encode())
 
 
+def nameless_file() -> int:
+    """Returns the descriptor of an empty file that a child can inherit. Raises `OSError`."""
+    if hasattr(os, "memfd_create"):  # A container may have no writable folder.
+        return os.memfd_create("waybill")
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
 class Board:
     """Has a cell for each running job. All states come first, then all flags, then the cells."""
 
@@ -54,11 +62,7 @@ class Board:
     @classmethod
     def create(cls, size: int) -> "Board":
         """Raises `OSError`."""
-        if hasattr(os, "memfd_create"):  # A container may have no writable folder.
-            descriptor = os.memfd_create("waybill")
-        else:
-            with tempfile.TemporaryFile() as file:
-                descriptor = os.dup(file.fileno())
+        descriptor = nameless_file()
         try:
             os.ftruncate(descriptor, size * (2 + CELL_BYTES))
             return cls(descriptor, size)

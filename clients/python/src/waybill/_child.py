@@ -21,6 +21,7 @@ from ._board import Board, Cell
 from ._child_wire import Begin, Done, Link, QueueOutline, Ready, Setup, Stop, read_setup
 from ._delivery import Delivery
 from ._registry import Registry
+from ._spool import Spool
 from ._threads import Threads
 
 # The name of the main script in a child, as in multiprocessing.
@@ -126,6 +127,8 @@ class Child(Link[Begin | Stop]):
         delivery = Delivery(channel, begin.message)
         if self._board and begin.cell is not None:
             delivery.borrow(Cell(self._board, begin.cell, begin.session))
+        if self._setup.spool is not None:
+            delivery.spool = Spool(self._setup.spool)
         self._attempt = Attempt(delivery)
         self._jobs.put_nowait((self._attempt, registry))
 

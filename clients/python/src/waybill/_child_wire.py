@@ -57,6 +57,7 @@ class Setup(msgspec.Struct):
     board_size: int
     test_endpoint: str | None
     reports_memory: bool
+    spool: int | None = None
 
 
 class Begin(msgspec.Struct, tag=True, array_like=True):

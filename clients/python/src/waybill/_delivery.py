@@ -10,6 +10,7 @@ from ._codec import Checkpoint
 from ._errors import Error
 from ._message import Message
 from ._output import Writer
+from ._spool import Spool
 from ._threads import notify
 from ._wire import Fields, StopReason
 
@@ -39,6 +40,7 @@ class Delivery:
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
         self.output: Writer | None = None
+        self.spool: Spool | None = None
 
     def job_timeout_s(self) -> float:
         """Returns the job's own timeout or its queue's, whichever is shorter."""
@@ -79,8 +81,14 @@ class Delivery:
         if not self.output:
             with first_write:
                 if not (self.output or self.is_over):
-                    self.output = Writer(self.channel, self.message, self.loop)
-        if self.output:
+                    self.output = Writer(self.channel, self.message, self.loop, self.spool)
+        if self.output and not self.is_over:
+            self.output.write(text)
+
+    def take_over_output(self, sent_bytes: int, text: str) -> None:
+        """Sends the text that a child had left at its death."""
+        if text:
+            self.output = Writer(self.channel, self.message, self.loop, sent_bytes=sent_bytes)
             self.output.write(text)
 
     def show_thread(self, thread: int) -> None:

@@ -122,6 +122,9 @@ class Job:
         if self._delivery:
             self._delivery.write(str(text))
 
+    def flush(self) -> None:
+        """Does nothing, since text is sent by itself. `print(file=job, flush=True)` calls it."""
+
     def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
         """Sends each call once, and returns these children when all have ended.
 

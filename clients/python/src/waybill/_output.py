@@ -10,6 +10,7 @@ from urllib.parse import quote
 from ._channel import LAST_LOOK_S, Channel
 from ._errors import Error
 from ._message import Message
+from ._spool import Spool
 from ._threads import notify
 from ._wire import Fields, log, printable
 
@@ -43,12 +44,20 @@ class Output:
 class Writer:
     """Collects the text of one delivery on any thread, and sends it on the worker's loop."""
 
-    def __init__(self, channel: Channel, message: Message, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        message: Message,
+        loop: asyncio.AbstractEventLoop,
+        spool: Spool | None = None,
+        sent_bytes: int = 0,
+    ) -> None:
         self._channel, self._message, self._loop = channel, message, loop
+        self._spool, self._sent_bytes = spool, sent_bytes
         # Reentrant, because a signal's handler may log in the middle of a write.
         self._lock = threading.RLock()
         self._unsent: list[str] = []
-        self._unsent_characters = self._sent_bytes = 0
+        self._unsent_characters = 0
         self._is_closed = False
         self._has_ended = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
@@ -58,8 +67,11 @@ class Writer:
             if self._is_closed or not text:
                 return
             is_first = not self._unsent
-            self._unsent.append(text[: UNSENT_CHARACTERS - self._unsent_characters])
-            self._unsent_characters += len(self._unsent[-1])
+            text = text[: UNSENT_CHARACTERS - self._unsent_characters]
+            self._unsent.append(text)
+            self._unsent_characters += len(text)
+            if self._spool:
+                self._spool.add(text)
             self._is_closed = self._unsent_characters == UNSENT_CHARACTERS
         # Only now: the loop may run at once, and would start nothing without the text.
         if is_first:
@@ -95,6 +107,8 @@ class Writer:
             except Error as error:
                 return self._give_up(str(error))
             self._sent_bytes += len(text.encode())
+            if self._spool:
+                self._spool.mark_sent(self._sent_bytes)
             if self._unsent_characters < CALL_CHARACTERS:
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(self._has_ended.wait(), PAUSE_S)

@@ -17,6 +17,7 @@ import msgspec
 
 from . import _worker
 from ._attempt import Attempt, Outcome
+from ._board import nameless_file
 from ._call import Definition
 from ._child_wire import Begin, Done, Link, QueueOutline, Ready, Setup, Stop
 from ._client import Client
@@ -26,6 +27,7 @@ from ._feed import Feed
 from ._job import StopReason
 from ._message import Message
 from ._outcomes import Stopped
+from ._spool import read_unsent
 from ._threads import Threads, notify
 from ._wire import log
 from ._worker import Limits, Worker
@@ -64,10 +66,16 @@ class Process(Link[Ready | Done]):
         self._done: asyncio.Future[Done | None] | None = None
         self.socket, far_end = socket.socketpair()
         lifeline, self._lifeline = os.pipe()
+        self.spool: int | None = None
+        with contextlib.suppress(OSError):
+            self.spool = nameless_file()
+        # After its death: the bytes of its job's output that the server has, and the rest.
+        self.unsent_output = 0, ""
         try:
-            self._process = start_child(far_end.fileno(), lifeline, board)
+            self._process = start_child(far_end.fileno(), lifeline, [board, self.spool])
         except OSError as error:
             self.socket.close()
+            self._close_spool()
             os.close(self._lifeline)
             raise Error(f"cannot start a child process: {error}") from error
         finally:
@@ -83,6 +91,8 @@ class Process(Link[Ready | Done]):
         """Returns None if the child dies."""
         self.job_count += 1
         self._done = self._loop.create_future()
+        if self.spool is not None:
+            os.ftruncate(self.spool, 0)
         self.send(begin)
         return await self._done
 
@@ -136,7 +146,15 @@ class Process(Link[Ready | Done]):
         self.exit_code.set_result(code)
         self.is_spent.set()
         self.hang_up()
+        if self._done and self.spool is not None:
+            self.unsent_output = read_unsent(self.spool)
+        self._close_spool()
         self._finish(None)
+
+    def _close_spool(self) -> None:
+        if self.spool is not None:
+            os.close(self.spool)
+            self.spool = None
 
 
 class ChildAttempt(Attempt):
@@ -177,6 +195,7 @@ class ChildAttempt(Attempt):
             else:
                 self._worker.reuse(process, done.memory_bytes)
             return done.outcome
+        self.delivery.take_over_output(*process.unsent_output)
         if job._stopping:
             raise Stopped(job._stopping)
         error = f"the job's process {describe_exit(process.exit_code.result())}"
@@ -286,7 +305,7 @@ class ProcessWorker(Worker):
             process = Process(setup.board, self._on_ready)
             self._processes.add(process)
             await process.connect(process.socket)
-            process.send(setup)
+            process.send(msgspec.structs.replace(setup, spool=process.spool))
             await process.is_spent.wait()
             if not process.was_ready:
                 # systemd signals every process, and a child that is still loading ends at that.
@@ -323,7 +342,9 @@ class ProcessWorker(Worker):
         self._processes.discard(process)
 
 
-def start_child(connection: int, lifeline: int, board: int | None) -> "subprocess.Popen[bytes]":
+def start_child(
+    connection: int, lifeline: int, files: list[int | None]
+) -> "subprocess.Popen[bytes]":
     home = os.path.dirname(os.path.dirname(__file__))
     options = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
     if getattr(sys.__stdout__, "write_through", False):
@@ -333,7 +354,7 @@ def start_child(connection: int, lifeline: int, board: int | None) -> "subproces
     return subprocess.Popen(
         [sys.executable, *options, "-c", CHILD, *words],
         stdin=subprocess.DEVNULL,
-        pass_fds=[connection, lifeline] + ([] if board is None else [board]),
+        pass_fds=[connection, lifeline, *(file for file in files if file is not None)],
         start_new_session=True,
     )
 

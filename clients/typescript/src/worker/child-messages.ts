@@ -30,5 +30,6 @@ export interface Crash {
 export type FromChild =
   | { waybill: "ready" }
   | ({ waybill: "crash" } & Crash)
+  | { waybill: "output"; text: string }
   | { waybill: "failed"; error: string }
   | { waybill: "outcome"; outcome?: Outcome; wasStopped?: boolean; memory?: number };

@@ -7,6 +7,7 @@ import { globals, TEST_SERVER } from "../test-endpoint.js";
 import type * as wire from "../wire.js";
 import { ASSIGNMENT, type Assignment, type FromChild, type ToChild } from "./child-messages.js";
 import { Keeper } from "./keeper.js";
+import { OutputRelay } from "./output-relay.js";
 import { listenToSignals } from "./signals.js";
 
 /** The time for the code after `work()`, which may close pools and flush logs. */
@@ -52,6 +53,7 @@ export async function serve(
     ...served,
     reports: newReports(served.queue.connection),
     keeper,
+    newOutput: () => new OutputRelay((text) => tell({ waybill: "output", text })),
   }));
   await runJobs(sources, tellsMemory);
   await keeper.leave(onError);

@@ -3,6 +3,7 @@ import { type ChildProcess, fork } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { outcomeOfStop, type Source } from "../delivery.js";
 import { Stopped, WaybillError } from "../errors.js";
+import { OutputWriter } from "../output.js";
 import type { Outcome } from "../reports.js";
 import { globals, TEST_SERVER } from "../test-endpoint.js";
 import type * as wire from "../wire.js";
@@ -32,6 +33,8 @@ interface Child {
   exited: Promise<void>;
   stopped?: Stopped;
   crash?: Crash;
+  /** Adds to the output of the running attempt. */
+  write?: (text: string) => void;
   /** Ends the running attempt. */
   resolve?: (outcome: Outcome | undefined) => void;
 }
@@ -79,11 +82,7 @@ export class Supervisor implements Runner {
     const number = ++child.jobs;
     const isRunning = () => child.jobs === number && child.state === "busy";
     return {
-      run: () => {
-        const queue = this.sources.indexOf(source);
-        send(child, { waybill: "job", queue, message });
-        return new Promise((resolve) => (child.resolve = resolve));
-      },
+      run: () => this.#run(child, source, message),
       stop: (reason) => {
         if (!isRunning()) return;
         child.stopped ??= new Stopped(reason);
@@ -106,6 +105,19 @@ export class Supervisor implements Runner {
       else if (child.state !== "leaving") kill(child);
     }
     await Promise.all([...this.#children].map(({ exited }) => exited));
+  }
+
+  async #run(child: Child, source: Source, message: wire.Received): Promise<Outcome | undefined> {
+    const { warn } = source.queue.connection;
+    let output: OutputWriter | undefined;
+    child.write = (text) => {
+      output ??= new OutputWriter(source.reports(message).output, message, warn);
+      output.write(text);
+    };
+    send(child, { waybill: "job", queue: this.sources.indexOf(source), message });
+    const outcome = await new Promise<Outcome | undefined>((resolve) => (child.resolve = resolve));
+    if (output) await output.finish();
+    return outcome;
   }
 
   #spawn(): void {
@@ -163,6 +175,8 @@ export class Supervisor implements Runner {
     } else if (message?.waybill === "failed") {
       this.#failStart(message.error);
       kill(child);
+    } else if (message?.waybill === "output") {
+      child.write?.(message.text);
     } else if (message?.waybill === "crash") {
       child.crash = message;
     } else if (message?.waybill === "outcome") {
