@@ -137,6 +137,7 @@ STAGES: dict[str, Measure] = {
     "pods": lambda site: programs.pods(site.effort),
     "schedules": lambda site: programs.schedules(site.effort),
     "ids": lambda site: programs.ids(site.effort),
+    "on-call": lambda site: programs.on_call(site.effort),
     "postgresql": lambda site: programs.postgresql(site.effort),
     "objects": lambda site: programs.objects(site.effort),
     "long-log": lambda site: programs.long_log(site.effort),

@@ -58,6 +58,11 @@ def ids(effort: Effort) -> Stage:
     return rows_of("ids", "ids", *options)
 
 
+def on_call(effort: Effort) -> Stage:
+    options = f"--jobs={round(1_000_000 * effort.queued)}", f"--rounds={effort.rounds}"
+    return rows_of("on-call", "on-call", *options)
+
+
 def river(effort: Effort) -> Stage:
     options = f"--rounds={effort.rounds}", f"--jobs={round(50_000 * effort.queued)}"
     return rows_of("river", "postgresql", "jobs", *options)

@@ -101,6 +101,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
             that of the idle pods. The other side is one broker.""",
         "schedules": "The rows of `schedules` name the number of brokers, which sync each write.",
         "ids": "In `ids`, a flood has displaced the results, so the broker keeps only the ids.",
+        "on-call": "In `on-call`, the times are a caller's over HTTP, and every count is exact.",
     },
     "Memory and start": {
         "churn": """A round of `churn` creates a topic and a group in `standalone`, sends and
