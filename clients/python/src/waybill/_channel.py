@@ -64,9 +64,13 @@ class Channel(ABC):
     ) -> None:
         self.queue, self.transport, self._find = queue, transport, find
         self.path = f"topics/{queue.name}/groups/{queue.name}"
-        self.timeout = transport.endpoint.timeout
         self._settings: Fields | None = None
         self._explained_at = -math.inf
+
+    @functools.cached_property
+    def timeout(self) -> float:
+        """How long a call is repeated in an outage."""
+        return self.transport.endpoint.timeout
 
     @abstractmethod
     def _submit(self, operation: Operation, entry: bytes, lane: str = "") -> Awaitable[Fields]:

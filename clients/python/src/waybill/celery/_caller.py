@@ -40,12 +40,13 @@ def install(app: Any) -> None:
 
 def send_task(app: Any, /, *args: Any, **options: Any) -> Any:
     """Every task is sent here. kombu does not show its retry policy to a transport."""
-    follows = _options.states_policy(app.conf, options) and not _current.is_in_task()
-    token = _options.follows_policy.set(follows)
+    token = _options.policy_check.set(
+        lambda: _options.states_policy(app.conf, options) and not _current.is_in_task()
+    )
     try:
         return type(app).send_task(app, *args, **options)
     finally:
-        _options.follows_policy.reset(token)
+        _options.policy_check.reset(token)
 
 
 class Control(control.Control):

@@ -91,6 +91,4 @@ def checkpoint_for(headers: Fields) -> str | None:
 
 def inherited() -> Fields:
     """Returns the properties of a job that the running task sends."""
-    if not (message := delivery()):
-        return {}
-    return _depth.below(message["properties"].get(_depth.PROPERTY, "0"), TASK_DEPTH_MAX)
+    return _depth.below(delivery()["properties"].get(_depth.PROPERTY, "0"), TASK_DEPTH_MAX)

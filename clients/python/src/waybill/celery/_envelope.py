@@ -3,6 +3,7 @@
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import bisect
 import contextlib
+import functools
 import hashlib
 import math
 import re
@@ -20,23 +21,26 @@ CHECKPOINT = "waybill_checkpoint"
 # The property of kombu's message that has its sender's `global_keyprefix`.
 PREFIX = "waybill_prefix"
 NAME_CHARS = 119
+NOT_IN_NAME = re.compile(r"[^\w-]", re.ASCII)
+NOT_IN_LABEL = re.compile(r"[^\w.:@/-]", re.ASCII)
 TOP_PRIORITY = 9
 # The server takes a much earlier time for one in seconds, and refuses it.
 DUE_MIN_MS = 10**12
 
 
+@functools.lru_cache(maxsize=1024)
 def name_of(text: str) -> str:
     """Returns a valid name for a queue, such as `a_2e_b` for `a.b`."""
-    return escape(text, r"[^\w-]")
+    return escape(text, NOT_IN_NAME)
 
 
 def label_of(text: object) -> str:
     """Returns a valid tag or key."""
-    return escape(str(text), r"[^\w.:@/-]")
+    return escape(str(text), NOT_IN_LABEL)
 
 
-def escape(text: str, invalid: str) -> str:
-    name = re.sub(invalid, lambda it: f"_{ord(it[0]):x}_", text, flags=re.ASCII)
+def escape(text: str, invalid: re.Pattern[str]) -> str:
+    name = invalid.sub(lambda it: f"_{ord(it[0]):x}_", text)
     if len(name) > NAME_CHARS:
         return f"{name[:64]}-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
     return name

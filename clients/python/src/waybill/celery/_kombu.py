@@ -189,12 +189,16 @@ class Channel(ConsumingChannel):
     def _send_job(self, queue: str, message: Fields, identity: Fields) -> None:
         channel = self.server.sender(queue)
         arguments = self.server.routes.arguments_of(queue)
-        settings = self._persist(lambda: block(channel.repeat(channel.declare, channel.timeout)))
+        settings = channel._settings or self._persist(
+            lambda: block(channel.repeat(channel.declare, channel.timeout))
+        )
         if checkpoint := _current.checkpoint_for(message["headers"]):
             message["properties"][CHECKPOINT] = checkpoint
         job = to_job(message, arguments, self._transport.options, settings["ordered"])
-        job["properties"] |= _current.inherited()
-        job |= _successors.identify(message["headers"], channel) or identity
+        if _current.is_in_task():
+            job["properties"] |= _current.inherited()
+            identity = _successors.identify(message["headers"], channel) or identity
+        job |= identity
         with _groups.whole() as group:
             is_stored = self._persist(lambda: group.send(channel, job, self._persist))
         if is_stored and "keys" in job:

@@ -2,6 +2,7 @@
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
 import functools
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
@@ -31,8 +32,9 @@ KOMBU_OPTIONS |= {"connect_retries_timeout", "callback", "body_encoding", "deadl
 QUEUE_ORDERS = ("round_robin", "priority", "sorted")
 RETRY_POLICY = ("task_publish_retry_policy", "CELERY_TASK_PUBLISH_RETRY_POLICY")
 
-# Whether the user's retry policy alone decides how long the current send waits in an outage.
-follows_policy = ContextVar("waybill follows policy", default=False)
+# Tells whether the user's retry policy alone decides how long the current send waits in an outage.
+# Reading Celery's settings is slow, so a send that succeeds does not ask.
+policy_check: ContextVar[Callable[[], bool]] = ContextVar("waybill policy", default=lambda: False)
 
 
 class Defaults(dict[str, Any]):

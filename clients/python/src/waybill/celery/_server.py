@@ -21,7 +21,7 @@ from .._transport import block
 from .._wire import Duration, Fields, log, seconds
 from ._envelope import label_of, name_of, prefix_of
 from ._mailbox import Mailbox, Topics
-from ._options import follows_policy, warn_once
+from ._options import policy_check, warn_once
 from ._routes import Routes
 from ._shared import Shared, are_apart, list_all
 
@@ -37,7 +37,14 @@ class Sender(BlockingChannel):
     """Each thread makes its own request. At Celery's pace, sharing one costs more than it saves."""
 
     _doubt = "the task may have been stored"
-    room_s: float
+
+    def __init__(self, channel: Channel, server: "Server") -> None:
+        super().__init__(channel.queue, channel.transport, channel._find)
+        self._server = server
+
+    @property
+    def timeout(self) -> float:
+        return self._server.patience()
 
     def _begin(self, operation: str) -> threading.Lock:
         (lock := threading.Lock()).acquire()
@@ -52,14 +59,10 @@ class Sender(BlockingChannel):
             except Unavailable as error:
                 if not (waits_for_room and error._is_full):
                     raise
-                await self.transport.pause(error, since, self.room_s)
+                await self.transport.pause(error, since, self._server._patience)
 
 
-@functools.lru_cache(maxsize=1024)
-def sender_of(channel: Channel, patience: float, room_s: float) -> Sender:
-    sender = Sender(channel.queue, channel.transport, channel._find)
-    sender.timeout, sender.room_s = patience, room_s
-    return sender
+sender_of = functools.lru_cache(maxsize=1024)(Sender)
 
 
 class Server:
@@ -82,10 +85,11 @@ class Server:
 
     def patience(self) -> float:
         """Returns how long a call waits in an outage before Celery sees an error."""
-        return 0 if follows_policy.get() and not self.has_worker else self._patience
+        follows_policy = policy_check.get()
+        return 0 if not self.has_worker and follows_policy() else self._patience
 
     def sender(self, queue: str) -> Channel:
-        return sender_of(self.channel(queue), self.patience(), self._patience)
+        return sender_of(self.channel(queue), self)
 
     def probe(self) -> None:
         """Raises `Unavailable` unless the server accepts connections."""
