@@ -44,6 +44,29 @@ def test_code_counts_lists_and_redrives_jobs(site, monkeypatch):
         queue.redrive(error="")
 
 
+def test_code_holds_one_tenant_and_selects_jobs_by_cause_and_time(site):
+    queue = site.queue()
+
+    @queue.job
+    def charge(job, error):
+        raise waybill.Fail(error)
+
+    held = charge.options(tenant="acme").send("no card 1")
+    charge.send("no bank")
+    with pytest.raises(TypeError, match="tenant must be"):
+        queue.pause(tenant=None)
+    queue.pause(tenant="acme")
+    assert queue.drain() == 1
+    asyncio.run(queue.aresume(tenant="acme"))
+    assert queue.drain() == 1
+
+    hour_ago = datetime.now(timezone.utc) - timedelta(hours=1)
+    assert [job.id for job in queue.jobs("failed", cause="no card #", since=hour_ago)] == [held.id]
+    assert not list(queue.jobs("failed", until=hour_ago))
+    assert queue.redrive(since=hour_ago + timedelta(hours=2)) == 0
+    assert asyncio.run(queue.aredrive(cause="no card #", since=hour_ago)) == 1
+
+
 def test_a_status_has_its_function_arguments_and_times(site):
     echo = echo_on(queue := site.queue())
     since = datetime.now(timezone.utc) - timedelta(seconds=1)

@@ -120,10 +120,10 @@ class Channel(ABC):
 
         self._settings = dict((await self.repeat(call, self.timeout))["settings"])
 
-    async def manage(self, verb: str) -> None:
-        """Pauses or resumes the queue."""
+    async def manage(self, verb: str, body: bytes) -> None:
+        """Pauses or resumes the queue, or the tenant that the body names."""
         path = f"queues/{self.queue.name}/{verb}"
-        await self.repeat(lambda: self.transport.call("POST", path, b"{}"), self.timeout)
+        await self.repeat(lambda: self.transport.call("POST", path, body), self.timeout)
 
     async def delete(self) -> None:
         """Deletes the queue. One that is missing counts as deleted, so a retry is safe."""

@@ -188,12 +188,18 @@ def check_id(id: str) -> str:
     return id
 
 
+def unix_millis(time: datetime | None) -> int | None:
+    if time is None:
+        return None
+    if time.utcoffset() is None:
+        raise ValueError(f"{time} has no time zone; use datetime.now(timezone.utc) or tzinfo=")
+    return millis(time.timestamp())
+
+
 def set_time(fields: Fields, value: Duration | datetime | None, after: str, at: str) -> None:
     if isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise ValueError(f"{value} has no time zone; use datetime.now(timezone.utc) or tzinfo=")
+        fields[at] = unix_millis(value)
         fields.pop(after, None)
-        fields[at] = millis(value.timestamp())
     elif value is not None:
         fields.pop(at, None)
         fields[after] = millis(value)

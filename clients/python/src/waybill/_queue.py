@@ -3,6 +3,7 @@
 import functools
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from datetime import datetime
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -24,7 +25,7 @@ from ._channel import Channel, QueueSpec
 from ._client import Client
 from ._cron import check_cron
 from ._drainer import Drain, Drainer
-from ._function import AsyncFunction, Function, check_texts
+from ._function import AsyncFunction, Function, check_texts, unix_millis
 from ._hooks import Send
 from ._job import Job
 from ._manage import State
@@ -323,21 +324,24 @@ class Queue:
         """Like `update`, for asyncio."""
         await self._channel(False).update(to_fields(settings))
 
-    def pause(self) -> None:
-        """Lets no further job start. Like `resume` and `delete`, it needs the permission MANAGE."""
-        block(self._channel(True).manage("pause"))
+    def pause(self, *, tenant: str = LEFT_OUT) -> None:
+        """Lets no further job start, or none of one tenant.
 
-    async def apause(self) -> None:
+        Like `resume` and `delete`, it needs the permission MANAGE.
+        """
+        block(self._channel(True).manage("pause", pause_body(tenant)))
+
+    async def apause(self, *, tenant: str = LEFT_OUT) -> None:
         """Like `pause`, for asyncio."""
-        await self._channel(False).manage("pause")
+        await self._channel(False).manage("pause", pause_body(tenant))
 
-    def resume(self) -> None:
-        """Lets jobs start again."""
-        block(self._channel(True).manage("resume"))
+    def resume(self, *, tenant: str = LEFT_OUT) -> None:
+        """Ends the queue's pause, or the hold of one tenant."""
+        block(self._channel(True).manage("resume", pause_body(tenant)))
 
-    async def aresume(self) -> None:
+    async def aresume(self, *, tenant: str = LEFT_OUT) -> None:
         """Like `resume`, for asyncio."""
-        await self._channel(False).manage("resume")
+        await self._channel(False).manage("resume", pause_body(tenant))
 
     def delete(self) -> None:
         """Deletes the queue with all its jobs and results, if it exists."""
@@ -362,6 +366,9 @@ class Queue:
         function: Function[..., object] | str | None = None,
         tenant: str | None = None,
         error: str | None = None,
+        cause: str | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
         arguments: bool = False,
     ) -> Generator[Status, None, None]:
         """Yields the jobs in a state that meet all conditions.
@@ -371,9 +378,12 @@ class Queue:
             function: A function of this queue, or its name.
             tenant: The sender's option.
             error: A part of the last error.
+            cause: The cause of the failure, as the console names it.
+            since: The earliest time of a job's end, or else of its arrival.
+            until: The first such time that is too late.
             arguments: Whether to read each job's arguments.
         """
-        selection = self._select(state, function, tenant, error)
+        selection = self._select(state, function, tenant, error, cause, since, until)
         return _manage.iterate(_manage.jobs(self._channel(True), selection, arguments))
 
     async def ajobs(
@@ -383,10 +393,13 @@ class Queue:
         function: Function[..., object] | str | None = None,
         tenant: str | None = None,
         error: str | None = None,
+        cause: str | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
         arguments: bool = False,
     ) -> AsyncGenerator[Status, None]:
         """Like `jobs`, for `async for`."""
-        selection = self._select(state, function, tenant, error)
+        selection = self._select(state, function, tenant, error, cause, since, until)
         async for status in _manage.jobs(self._channel(False), selection, arguments):
             yield status
 
@@ -396,13 +409,24 @@ class Queue:
         function: Function[..., object] | str | None = LEFT_OUT,
         tenant: str | None = LEFT_OUT,
         error: str | None = LEFT_OUT,
+        cause: str | None = LEFT_OUT,
+        since: datetime | None = LEFT_OUT,
+        until: datetime | None = LEFT_OUT,
         expired: bool = False,
     ) -> int:
         """Begins the failed jobs again that `jobs` would yield, and returns their number.
 
         With `expired`, it also begins the expired jobs that meet the conditions.
         """
-        selection = self._select_dead(expired, function=function, tenant=tenant, error=error)
+        selection = self._select_dead(
+            expired,
+            function=function,
+            tenant=tenant,
+            error=error,
+            cause=cause,
+            since=since,
+            until=until,
+        )
         return block(_manage.change(self._channel(True), "redrive", selection))
 
     async def aredrive(
@@ -411,10 +435,21 @@ class Queue:
         function: Function[..., object] | str | None = LEFT_OUT,
         tenant: str | None = LEFT_OUT,
         error: str | None = LEFT_OUT,
+        cause: str | None = LEFT_OUT,
+        since: datetime | None = LEFT_OUT,
+        until: datetime | None = LEFT_OUT,
         expired: bool = False,
     ) -> int:
         """Like `redrive`, for asyncio."""
-        selection = self._select_dead(expired, function=function, tenant=tenant, error=error)
+        selection = self._select_dead(
+            expired,
+            function=function,
+            tenant=tenant,
+            error=error,
+            cause=cause,
+            since=since,
+            until=until,
+        )
         return await _manage.change(self._channel(False), "redrive", selection)
 
     def _channel(self, is_blocking: bool) -> Channel:
@@ -426,20 +461,24 @@ class Queue:
         function: Function[..., object] | str | None,
         tenant: str | None,
         error: str | None,
+        cause: str | None,
+        since: datetime | None,
+        until: datetime | None,
     ) -> Fields:
         if isinstance(function, Function):
             if function._queue.name != self._spec.name:
                 raise ValueError(f"the function belongs to queue {function._queue.name}")
             function = function._name
-        check_texts(function=function, tenant=tenant, error=error)
-        return present(state=state, tag=function, tenant=tenant, error=error)
+        check_texts(function=function, tenant=tenant, error=error, cause=cause)
+        times = present(since=unix_millis(since), until=unix_millis(until))
+        return present(state=state, tag=function, tenant=tenant, error=error, cause=cause) | times
 
     def _select_dead(self, expired: bool, **conditions: Any) -> Fields:
         for name, value in conditions.items():
             if value is None:
                 log.warning("redrive(%s=None) selects every %s; leave it out for that", name, name)
         given = {name: None if value is LEFT_OUT else value for name, value in conditions.items()}
-        selection = self._select("failed", given["function"], given["tenant"], given["error"])
+        selection = self._select("failed", **given)
         if expired:
             del selection["state"]
         return selection or {"all": True}
@@ -521,3 +560,12 @@ def registries_of(queues: tuple[Queue, ...]) -> list[Registry]:
         if not isinstance(queue, Queue):
             raise TypeError(f"expected queues, as in work(videos, mails), not {queue!r}")
     return [queue._registry for queue in queues]
+
+
+def pause_body(tenant: object) -> bytes:
+    if tenant is LEFT_OUT:
+        return b"{}"
+    # A variable that happens to be unset must not pause every tenant.
+    if not isinstance(tenant, str):
+        raise TypeError(f"tenant must be a str, not {type(tenant).__name__}")
+    return encode({"tenant": tenant})
