@@ -43,7 +43,7 @@ pub fn value<'a>(raw: &'a str, name: &str) -> Cow<'a, str> {
 /// That is its main line, with `#` in place of numbers, ids and addresses. It is never empty.
 #[must_use]
 pub fn cause_of(error: Option<&str>) -> String {
-    let line = main_line(error.unwrap_or_default());
+    let line = without_addresses(&main_line(error.unwrap_or_default()));
     let mut cause = String::new();
     let mut previous = "";
     let mut rest = line.as_str();
@@ -53,7 +53,14 @@ pub fn cause_of(error: Option<&str>) -> String {
         if length == 0 {
             cause.push(if first.is_control() { '\u{FFFD}' } else { first });
         } else {
-            cause.push_str(if is_variable(part, previous) { "#" } else { part });
+            if !is_variable(part, previous) {
+                cause.push_str(part);
+            } else if cause.ends_with("#.") {
+                // `1.5` is one number, as `2` is.
+                cause.pop();
+            } else {
+                cause.push('#');
+            }
             previous = part;
         }
         rest = after;
@@ -70,14 +77,56 @@ fn main_line(error: &str) -> String {
     let first = lines.next().unwrap_or_default();
     let main = match lines.next_back() {
         // `waybill work` reports the end of its program's output, and then the exit in brackets.
-        Some(last) if last.starts_with('(') && last.ends_with(')') => {
-            [lines.next_back().unwrap_or(first), last]
-        }
+        Some(last) if is_exit(last) => [lines.next_back().unwrap_or(first), last],
         // Python itself names the exception after its stack.
-        Some(last) if first.starts_with("Traceback") => [last, ""],
+        Some(last) if first.starts_with("Traceback") => [last_exception(error).unwrap_or(last), ""],
+        // The message of a group is the same, whatever has failed in it.
+        Some(_) if first.starts_with("ExceptionGroup: ") => {
+            [last_exception(error).unwrap_or(first), ""]
+        }
         _ => [first, ""],
     };
     Vec::from_iter(main.into_iter().flat_map(str::split_whitespace)).join(" ")
+}
+
+/// Tells `(exit code 2)` and `(HTTP 500)` from a sentence in brackets, such as the one with which
+/// SQLAlchemy ends every error.
+fn is_exit(line: &str) -> bool {
+    let text = line.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or_default();
+    text.starts_with(char::is_lowercase) || text.starts_with("HTTP ")
+}
+
+/// Returns the line that follows the last stack of a Python traceback. More of the message may
+/// follow it, with the details of one job.
+fn last_exception(traceback: &str) -> Option<&str> {
+    let mut exception = None;
+    let mut is_in_stack = false;
+    for line in traceback.lines() {
+        // The members of a group have a margin.
+        let line = line.trim_start().strip_prefix("| ").unwrap_or(line);
+        if line.starts_with("  File ") {
+            is_in_stack = true;
+        } else if is_in_stack && line.starts_with(char::is_alphabetic) {
+            exception = Some(line);
+            is_in_stack = false;
+        }
+    }
+    exception
+}
+
+/// Replaces each mail address as a whole, since its dots would part it into several words.
+fn without_addresses(line: &str) -> String {
+    let mut text = String::new();
+    for piece in line.split_inclusive(|letter| !is_in_word(letter) && !".+".contains(letter)) {
+        let address = piece.trim_end_matches(|letter| !is_in_word(letter));
+        if address.contains('@') {
+            text.push('#');
+            text.push_str(piece.strip_prefix(address).unwrap_or_default());
+        } else {
+            text.push_str(piece);
+        }
+    }
+    text
 }
 
 fn is_in_word(letter: char) -> bool {
@@ -93,7 +142,7 @@ fn is_variable(word: &str, previous: &str) -> bool {
     let is_named_kind = digits == 1
         && word.starts_with(|letter: char| letter.is_ascii_alphabetic())
         && (word.ends_with(|letter: char| letter.is_ascii_alphabetic()) || word.starts_with("utf"));
-    word.contains('@') || (digits > 0 && !is_named_kind)
+    digits > 0 && !is_named_kind
 }
 
 #[cfg(test)]
@@ -106,12 +155,13 @@ mod tests {
         for (error, cause) in [
             ("KeyError: 'name'\nTraceback (most recent call last):\n  x", "KeyError: 'name'"),
             ("Traceback (most recent call last):\n  File 1\nValueError: 7", "ValueError: #"),
-            ("order 4711 of ann@example.com is late", "order # of #.com is late"),
+            ("order 4711 of ann@example.com is late", "order # of # is late"),
             ("no job-7 and no job-12", "no # and no #"),
             ("no row 3f2a9c1e-0b7d-4c55-9e21-aa01bc23de45", "no row #"),
-            ("HTTP 503 from 10.0.0.12:8080 after 1.5s", "HTTP 503 from #.#.#.#:# after #.#"),
+            ("HTTP 503 from 10.0.0.12:8080 after 1.5s", "HTTP 503 from #:# after #"),
             ("S3Error: not utf-8", "S3Error: not utf-8"),
             ("frame 1\ndisk  is full\n(exit code 2)", "disk is full (exit code 2)"),
+            ("busy\n(HTTP 500)", "busy (HTTP 500)"),
             ("订单4711失败\u{1b}", "订单#失败\u{FFFD}"),
             (" \n", UNREPORTED),
         ] {
