@@ -24,6 +24,7 @@ use super::{
         DrainPolicy, DrainReport, Holder, InheritedLease, Offer, ReceivedLease, Registration,
         RenewalRule, Stats,
     },
+    work_limits,
 };
 use crate::batching::Cause;
 
@@ -38,7 +39,7 @@ pub struct Receipts {
 }
 
 impl Receipts {
-    /// Starts a manager that renews and releases leases until `stop`. Spawns three tokio tasks.
+    /// Starts a manager that renews and releases leases until `stop`. Spawns four tokio tasks.
     ///
     /// Stopping does not abort requests in flight; each ends within `request_timeout_ms`.
     #[must_use]
@@ -47,6 +48,7 @@ impl Receipts {
         changer.attach(Releaser(Arc::downgrade(&shared)));
         tokio::spawn(overload_log::run(shared.clone(), stop.clone()));
         tokio::spawn(outlived_log::run(shared.clone(), changer.clone(), stop.clone()));
+        tokio::spawn(work_limits::run(shared.clone(), changer.clone(), stop.clone()));
         tokio::spawn(driver::run(shared.clone(), changer.clone(), stop));
         Self { shared, changer }
     }

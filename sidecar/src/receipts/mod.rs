@@ -14,6 +14,7 @@ mod scrape;
 mod shared;
 mod ticket;
 mod types;
+mod work_limits;
 
 pub use self::{
     changer::{ChangeError, Changer},

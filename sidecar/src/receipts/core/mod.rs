@@ -114,6 +114,8 @@ pub struct ReceiptTable {
     order: DeliveryOrder,
     /// Processing time limits in milliseconds, for groups that override the policy.
     work_limits: HashMap<Arc<str>, i64>,
+    /// Whether a limit has fallen since [`Self::take_lowered_limit`].
+    has_lowered_limit: bool,
     /// The visibility time of each nack or ack that has not reached the broker, by slot.
     nacks: HashMap<u32, i64>,
     /// The causes of the nacks that count no attempt, by slot.
@@ -151,6 +153,7 @@ impl ReceiptTable {
             adopts: true,
             order: DeliveryOrder::default(),
             work_limits: HashMap::new(),
+            has_lowered_limit: false,
             nacks: HashMap::new(),
             nack_causes: HashMap::new(),
             adopted: HashMap::new(),
@@ -173,6 +176,7 @@ impl ReceiptTable {
 
     /// Replaces the policy. Entries that are already scheduled keep their due times.
     pub fn set_policy(&mut self, policy: Policy) {
+        self.has_lowered_limit |= policy.renew_max_time_ms < self.policy.renew_max_time_ms;
         self.policy = policy;
     }
 

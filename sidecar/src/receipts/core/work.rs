@@ -3,9 +3,16 @@
 //! Clients start messages in delivery order. A buffered message therefore starts when an earlier
 //! one finishes, at the latest when the last of them does.
 
+use std::{collections::HashSet, sync::Arc};
+
 use waybill_protocol::internal::sessions::is_session;
 
-use super::{ReceiptTable, completions::DeliveryOrder};
+use super::{
+    ReceiptTable,
+    completions::DeliveryOrder,
+    entry::{DueAction, QueueState},
+    renew::round_up,
+};
 use crate::receipts::types::Mode;
 
 /// The maximum number of cached group limits.
@@ -36,6 +43,8 @@ impl ReceiptTable {
 
     /// Sets a group's processing time limit; 0 selects the policy's.
     pub fn set_work_limit(&mut self, group: &str, limit_ms: i64) {
+        let effective_ms = if limit_ms > 0 { limit_ms } else { self.policy.renew_max_time_ms };
+        self.has_lowered_limit |= effective_ms < self.limit_of(group);
         if limit_ms <= 0 {
             if !self.work_limits.is_empty() {
                 self.work_limits.remove(group);
@@ -49,6 +58,37 @@ impl ReceiptTable {
             }
             self.work_limits.insert(group.into(), limit_ms);
         }
+    }
+
+    /// Returns the groups in which a client has leases.
+    #[must_use]
+    pub fn working_groups(&self) -> HashSet<Arc<str>> {
+        self.names.owners.values().map(|owner| Arc::clone(&owner.group)).collect()
+    }
+
+    /// Returns whether a limit has fallen since the last call, so that
+    /// [`Self::apply_work_limits`] has work.
+    pub fn take_lowered_limit(&mut self) -> bool {
+        std::mem::take(&mut self.has_lowered_limit)
+    }
+
+    /// Brings forward the renewals that would come after their limit, in `count` slots.
+    ///
+    /// Returns the slot to go on from, if there are more.
+    pub fn apply_work_limits(&mut self, now: i64, from: u32, count: u32) -> Option<u32> {
+        let end = self.entries.slots().min(from.saturating_add(count));
+        for slot in from..end {
+            let Some(entry) = self.entries.get(slot) else { continue };
+            // An entry that is due or in a request meets the new limit by itself.
+            if entry.action != DueAction::Renew || entry.queue_state != QueueState::Waiting {
+                continue;
+            }
+            let renew_at = entry.at;
+            if let Some(ends) = self.work_ends_before(slot, renew_at) {
+                self.wait_until(slot, round_up(ends).max(now).min(renew_at));
+            }
+        }
+        if end < self.entries.slots() { Some(end) } else { None }
     }
 
     /// Returns a message's processing time limit and latest possible start.

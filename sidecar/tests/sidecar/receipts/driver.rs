@@ -2,6 +2,7 @@
 
 mod drain;
 mod outage;
+mod timeouts;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -37,6 +38,7 @@ struct Behaviour {
     back_off: Option<i64>,
     batch_limit: usize,
     has_grace: bool,
+    work_limit_ms: Option<i64>,
 }
 
 impl Default for Behaviour {
@@ -51,6 +53,7 @@ impl Default for Behaviour {
             back_off: Some(10_000),
             batch_limit: usize::MAX,
             has_grace: false,
+            work_limit_ms: None,
         }
     }
 }
@@ -131,6 +134,10 @@ impl Changer for Brokers {
 
     fn has_grace(&self, _broker: &str) -> bool {
         self.behaviour.lock().has_grace
+    }
+
+    fn work_limit_ms(&self, _group: &str) -> Option<i64> {
+        self.behaviour.lock().work_limit_ms
     }
 
     fn batch_limit(&self, _broker: &str) -> usize {
