@@ -4,9 +4,13 @@
 //! - Value: [`GroupInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
 //!   Versions that do not know the optional `resultsSinceMs` and `versions` ignore them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
-use waybill_protocol::internal::job_queue::{OwnSettings, Versions, is_queue_group};
+use waybill_protocol::internal::job_queue::{OwnSettings, Versions, held_tenants, is_queue_group};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
+use waybill_store::KeyHash;
 
 use super::settings;
 
@@ -26,6 +30,9 @@ pub struct GroupInfo {
     pub versions: Versions,
     /// The settings.
     pub config: SubscriptionGroupConfig,
+    /// The [`held_keys`] of `config`, which every receive needs.
+    #[serde(skip)]
+    pub(crate) held_keys: Option<Arc<BTreeMap<u64, String>>>,
 }
 
 impl GroupInfo {
@@ -54,7 +61,15 @@ impl GroupInfo {
     }
 }
 
+/// Returns the names of the held tenants by fairness key, if there are any.
+pub(crate) fn held_keys(config: &SubscriptionGroupConfig) -> Option<Arc<BTreeMap<u64, String>>> {
+    let tenants = held_tenants(&config.attributes);
+    let held = BTreeMap::from_iter(tenants.map(|name| (KeyHash::of(name).0, name.to_owned())));
+    if held.is_empty() { None } else { Some(Arc::new(held)) }
+}
+
 /// Decodes a row, or returns the reason why it is unreadable.
 pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<GroupInfo, String> {
-    settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())
+    let info = settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())?;
+    Ok(GroupInfo { held_keys: held_keys(&info.config), ..info })
 }

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::internal::job_queue::{held_tenants, is_queue_group};
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::internal::turns::LeaseCount;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::topic::perm;
 use waybill_schedule::RateLimit;
-use waybill_store::{Admit, KeyHash};
+use waybill_store::Admit;
 
 use super::Receiver;
 use super::cluster::ClusterView;
@@ -94,7 +94,7 @@ impl Receiver {
             may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),
             spared: None,
             left_retries: None,
-            held: if limits.is_fair { held_keys(group) } else { None },
+            held: if limits.is_fair { group.held_keys.clone() } else { None },
         }
     }
 
@@ -105,12 +105,6 @@ impl Receiver {
             limit => limit,
         }
     }
-}
-
-fn held_keys(group: &GroupInfo) -> Option<Arc<BTreeMap<u64, String>>> {
-    let tenants = held_tenants(&group.config.attributes);
-    let held = BTreeMap::from_iter(tenants.map(|name| (KeyHash::of(name).0, name.to_owned())));
-    if held.is_empty() { None } else { Some(Arc::new(held)) }
 }
 
 /// A group's usage for one attempt. The first question locks the group's limits until the end.

@@ -236,12 +236,13 @@ impl Writer<'_> {
         batch: &mut Batch,
     ) -> Result<Arc<GroupInfo>, BrokerError> {
         validate::group(&config)?;
+        let held_keys = rows::group::held_keys(&config);
         let info = match self.catalog.group(&config.group_name) {
             Some(old) if old.config == config && old.versions == versions => return Ok(old),
             Some(old) => {
                 let begins = keeps_results(&config) && !keeps_results(&old.config);
                 let results_since_ms = begins.then_some(now_ms).or(old.results_since_ms);
-                GroupInfo { results_since_ms, versions, config, ..*old }
+                GroupInfo { results_since_ms, versions, config, held_keys, ..*old }
             }
             None => {
                 validate::count("consumer groups", self.catalog.groups.read().len(), GROUPS_MAX)?;
@@ -251,6 +252,7 @@ impl Writer<'_> {
                     results_since_ms: None,
                     versions,
                     config,
+                    held_keys,
                 }
             }
         };
