@@ -12,7 +12,7 @@ use super::routes::{Cluster, MASTER};
 use super::service::MessageService;
 
 /// Stands for the brokers whose names are unknown because they do not respond. No name has a space.
-const UNNAMED: &str = "a further broker";
+const UNNAMED: &str = "(name unknown)";
 
 /// The brokers of the cluster.
 pub(crate) struct AllBrokers<'a> {
@@ -50,6 +50,14 @@ impl BackendError {
     }
 }
 
+/// Says why a broker is silent. The caller's own error says that it is not available.
+fn cause(error: &BackendError) -> String {
+    match error {
+        BackendError::Unavailable(reason) | BackendError::Silent(reason) => reason.clone(),
+        other => other.to_string(),
+    }
+}
+
 impl AllBrokers<'_> {
     /// Returns the address that a broker announces.
     pub(crate) fn address(&self, name: &str) -> Option<&str> {
@@ -73,12 +81,12 @@ impl Brokers for AllBrokers<'_> {
             if name == UNNAMED
                 && let Some(error) = &self.cluster.silent
             {
-                return Err(error.to_string());
+                return Err(cause(error));
             }
             let request = Step::Relayed.mark(request);
             let timeout = self.service.request_timeout();
             let answer = self.service.call(name, self.queue, request, timeout).await;
-            answer.map_err(|silent| format!("{name}: {}", silent.error))
+            answer.map_err(|silent| format!("{name}: {}", cause(&silent.error)))
         })
     }
 }

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from caller import Caller, Cluster
+from harness import servers
 from harness.command import WAYBILL, attempt, run, waybill
 from test_queues import FIRST_USE, JobQueue, Peers, put
 
@@ -135,7 +136,8 @@ def test_a_silent_broker_is_named(peers: Peers) -> None:
     peers.brokers[2].server.kill()
     assert "q " in shell.fails("queue list", 69, "lacks")
     assert "job queue q" in shell.fails("queue describe q", 69, "lacks")
-    shell.fails("queue delete q", 69, "not available")
+    refusal = attempt(WAYBILL, "queue", "delete", "q", env=shell.env)
+    assert (refusal.returncode, refusal.stderr.count("not available")) == (69, 1)
     assert shell.json("queue pause q")["queue"]["paused"]
 
 
@@ -206,8 +208,11 @@ def test_a_released_command_keeps_its_queue_beside_a_namespace(peers: Peers) -> 
     shell = Shell(endpoint=peers.sidecar.address, namespace="shop")
     shell.fails("job send --queue old --body x", 0, "outside the namespace shop")
     shell.text("job send --queue new --body x")
+    misnamed = Shell(endpoint=peers.sidecar.address, namespace="my.shop")
+    misnamed.fails("job send --queue old --body x", 0, "outside the namespace")
+    misnamed.fails("job send --queue new --body x", 2, "WAYBILL_NAMESPACE is invalid")
     waiting = {queue["name"]: queue["counts"]["waiting"] for queue in direct.json("queue list")}
-    assert waiting == {"old": 1, "shop%old": 0, "shop%new": 1}
+    assert waiting == {"old": 2, "shop%old": 0, "shop%new": 1}
 
 
 def test_no_bound_lifts_a_ceiling(stack: contextlib.ExitStack, folder: Path) -> None:
@@ -227,6 +232,21 @@ def test_no_bound_lifts_a_ceiling(stack: contextlib.ExitStack, folder: Path) -> 
     direct.fails("queue update low --max-unfinished 100", 0, "ceiling of 3")
     cluster.sidecar.call("topics/low/messages", {"body": "x"})
     cluster.sidecar.call("topics/low/messages", {"body": "x"}, 503)
+
+
+def test_a_ceiling_counts_only_if_every_broker_has_it(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    cluster = Cluster(stack, folder, topicUnfinishedCeiling=20, topicUnfinishedBytesCeiling=4000)
+    other = servers.broker(folder / "other", brokerName="other", topicUnfinishedBytesCeiling=9000)
+    cluster.brokers.append(Caller(stack, other))
+    sidecar = guarded(cluster)
+    login(sidecar, "admin").text("queue create red%q --max-unfinished 10 --max-unfinished-bytes 99")
+    red = login(sidecar, "red", namespace="red")
+    red.fails("queue update q --max-unfinished 1000", 1, "no ceiling")
+    red.fails("queue update q --max-unfinished-bytes 50000", 0, "ceiling of 9000")
+    assert red.json("queue describe q")["ceilings"] == {"maxUnfinishedBytes": 9000}
+    assert "ceiling" not in attempt(WAYBILL, "queue", "pause", "q", env=red.env).stderr
 
 
 def test_the_status_of_a_stopped_job_has_its_start(peers: Peers) -> None:

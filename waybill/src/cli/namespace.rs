@@ -21,8 +21,6 @@ pub(crate) async fn apply(arguments: &mut Arguments) -> Result<(), Failure> {
     if name.contains(NAMESPACE_SEPARATOR) || arguments.matches.subcommand_name() == Some("bench") {
         return Ok(());
     }
-    validate_namespace(namespace)
-        .map_err(|error| Failure::usage(format!("WAYBILL_NAMESPACE is invalid: {error}")))?;
     let full_name = format!("{namespace}{NAMESPACE_SEPARATOR}{name}");
     if Endpoint::chosen().is_none() && keeps_released_meaning(&name, &full_name).await {
         let text = format!(
@@ -32,6 +30,8 @@ pub(crate) async fn apply(arguments: &mut Arguments) -> Result<(), Failure> {
         output::progress(arguments.matches.get_one("output").copied().unwrap_or_default(), &text);
         return Ok(());
     }
+    validate_namespace(namespace)
+        .map_err(|error| Failure::usage(format!("WAYBILL_NAMESPACE is invalid: {error}")))?;
     let words = if arguments.queue.is_some() {
         arguments.queue = Some(full_name.clone());
         Some(with_topic_and_group(&arguments.words, &name, &full_name))

@@ -97,7 +97,9 @@ impl Queues<'_> {
                 .map_err(QueueError::Forbidden)?;
         }
         warnings.extend(self.warning_of_peers(&found));
-        warnings.extend(joined.ceilings.warnings(&wanted.group));
+        if matches!(change, Change::Create { .. } | Change::Update(_)) {
+            warnings.extend(joined.ceilings.warnings(&wanted.group));
+        }
         let version = if self.is_cluster { joined.next_version(now_ms) } else { None };
         let shared = version.map(|version| SharedChange { version, stated: change.stated() });
         let mut has_changed = false;

@@ -66,7 +66,7 @@ impl CountedQueue {
             first.counts.add(&part.counts);
             first.approximate |= part.approximate;
             first.differs |= first.group != part.group;
-            first.ceilings = Ceilings::lowest([&first.ceilings, &part.ceilings]);
+            first.ceilings = Ceilings::common([&first.ceilings, &part.ceilings]);
             first.views.extend(part.views);
         }
         by_name.into_values().collect()

@@ -32,14 +32,20 @@ impl Ceilings {
         self.0.is_empty()
     }
 
-    /// Returns the lowest of each ceiling.
-    pub fn lowest<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
-        let mut lowest = BTreeMap::<String, u64>::new();
-        for (name, ceiling) in all.into_iter().flat_map(|ceilings| &ceilings.0) {
-            let known = lowest.entry(name.clone()).or_insert(*ceiling);
-            *known = (*known).min(*ceiling);
+    /// Returns the ceilings that hold on all of these brokers: the highest of those that each has.
+    ///
+    /// A queue's bound is the same everywhere, so one broker without a ceiling would apply it whole.
+    pub fn common<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = all.into_iter();
+        let mut common = all.next().cloned().unwrap_or_default();
+        for other in all {
+            common.0.retain(|name, highest| {
+                let Some(ceiling) = other.0.get(name) else { return false };
+                *highest = (*highest).max(*ceiling);
+                true
+            });
         }
-        Self(lowest)
+        common
     }
 
     /// Returns a sentence for each bound of a group that a ceiling overrides.
@@ -101,7 +107,7 @@ pub fn check_managed_change(
         let new = own_bound(bound, after).unwrap_or(u64::MAX);
         if new > old && !ceilings.0.contains_key(bound.field) {
             return Err(format!(
-                "the brokers have no ceiling for {}, so raising it for {name} needs superUser",
+                "a broker has no ceiling for {}, so raising it for {name} needs superUser",
                 bound.option
             ));
         }

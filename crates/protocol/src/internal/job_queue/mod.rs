@@ -263,7 +263,7 @@ impl Parts {
             takes_settings: all.iter().all(|parts| parts.takes_settings),
             broker: String::new(),
             gives_homes: all.iter().any(|parts| parts.gives_homes),
-            ceilings: Ceilings::lowest(all.iter().map(|parts| &parts.ceilings)),
+            ceilings: Ceilings::common(all.iter().map(|parts| &parts.ceilings)),
             placement,
             settings_version: if all_merge { latest } else { None },
         }
