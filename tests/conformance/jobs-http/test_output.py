@@ -175,3 +175,17 @@ def test_what_a_program_prints_reaches_the_command_and_the_console(folder: Path)
         query = f"group=q&topic=q&broker={banner['broker']}&id={job['messageId']}"
         with build_opener(ProxyHandler({})).open(f"http://{console}/job?{query}") as page:
             assert "&lt;b&gt;one&lt;/b&gt; ü" in page.read().decode()
+
+
+def test_a_note_of_the_command_begins_its_own_line(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    queue = JobQueue(Cluster(stack, folder, **FIRST_USE), "q")
+    name = queue.send()
+    (job,) = queue.receive(**LONG)
+    for start, text in [(0, "half"), (10, "whole\n"), (20, "end")]:
+        write(queue.sidecar, job, start, text)
+    at = ["--endpoint", queue.sidecar.address, "--queue", "q", "--id", name]
+    done = attempt(WAYBILL, "job", "output", *at)
+    note = "--- some output is missing ---\n"
+    assert (done.stdout, done.stderr) == ("halfwhole\nend", f"\n{note}{note}")

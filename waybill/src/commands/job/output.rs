@@ -48,6 +48,7 @@ impl OutputArgs {
         let mut after = String::new();
         let mut has_printed = false;
         let mut has_warned = false;
+        let mut is_mid_line = false;
         loop {
             let page = match client.job_output(&self.topic, &self.group, &id, &after, wait).await {
                 Ok(page) => page,
@@ -61,7 +62,7 @@ impl OutputArgs {
                 Err(error) => return Err(Failure::from(error).after("cannot read the output")),
             };
             for part in &page.parts {
-                if !print(part, has_printed, format)? {
+                if !print(part, has_printed, &mut is_mid_line, format)? {
                     return Ok(());
                 }
                 has_printed = true;
@@ -92,15 +93,28 @@ impl OutputArgs {
 }
 
 /// Prints a part, and returns false if nobody reads any more.
-fn print(part: &OutputPart, follows_text: bool, format: Format) -> Result<bool, Failure> {
+fn print(
+    part: &OutputPart,
+    follows_text: bool,
+    is_mid_line: &mut bool,
+    format: Format,
+) -> Result<bool, Failure> {
     if format == Format::Json {
         return output::write_bytes((printable_json(&json!(part).to_string()) + "\n").as_bytes());
     }
+    let mut note = |text: &str| {
+        // A terminal shows both streams, and a job may have stopped in the middle of a line.
+        let line_break = if std::mem::take(is_mid_line) { "\n" } else { "" };
+        output::note(&format!("{line_break}--- {text} ---"));
+    };
     if part.first && (follows_text || part.attempt > 1) {
-        output::note(&format!("--- attempt {} ---", part.attempt));
+        note(&format!("attempt {}", part.attempt));
     }
     if part.gap {
-        output::note("--- some output is missing ---");
+        note("some output is missing");
+    }
+    if !part.text.is_empty() {
+        *is_mid_line = !part.text.ends_with('\n');
     }
     output::write_body(part.text.as_bytes())
 }
