@@ -61,6 +61,12 @@ pub(crate) struct JobNote {
     /// Whether the job has changed brokers, so that its note may precede its first lease.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_transferred: bool,
+    /// The attempts that a job queue's job has used on other brokers, from which its lease counts on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) earlier_attempts: Option<u32>,
+    /// The pop time of the row with which it has arrived during a delay. That row was no delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) resting_pop: Option<i64>,
     /// The pop time of a delivery, and the milliseconds by which a report renews its lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lease_length: Option<(i64, i64)>,
@@ -120,6 +126,7 @@ impl JobNote {
         self.put_off_pops.clear();
         self.late_pops.clear();
         self.stuck_pop.iter_mut().for_each(|pop| *pop = 0);
+        self.resting_pop = Some(pop_time_ms);
         Self { withdrawn_pop: None, lease_length: None, is_transferred: true, ..self }
     }
 

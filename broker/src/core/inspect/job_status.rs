@@ -258,7 +258,14 @@ impl Inspector {
         self.state.describe_wait(group, &mut record);
         let Some((of, job)) = known else { return Ok(record) };
         let mut note = of.notes.read(&self.state.store, job)?;
+        record.status.attempts = record.status.attempts.max(note.earlier_attempts.unwrap_or(0));
         match of.open_ledger().and_then(|ledger| ledger.get(job.0, job.1).copied()) {
+            Some(lease) if note.resting_pop == Some(lease.pop_time_ms) => {
+                if let Some(last) = note.history.last() {
+                    record.status.started_at = Some(last.facts.started_at);
+                    record.status.worker.clone_from(&last.facts.worker);
+                }
+            }
             Some(lease) if lease.is_leased(self.state.now()) => {
                 self.state.note_attempt(&mut note, &lease, None);
             }

@@ -184,6 +184,25 @@ impl Ledger {
         Some(lease)
     }
 
+    /// Numbers a new delivery after the `earlier` attempts of its job on other brokers.
+    ///
+    /// It changes nothing for a later delivery, whose row has counted those already.
+    pub(in crate::core) fn count_on_from(
+        &mut self,
+        earlier: u32,
+        message: &mut LeasedMessage,
+        changes: &mut Vec<LedgerChange>,
+    ) {
+        let Some(queue) = self.queues.get_mut(&message.queue) else { return };
+        let Some(before) = queue.get(message.offset).filter(|row| row.attempts <= earlier) else {
+            return;
+        };
+        let lease = before.with_attempts(earlier.saturating_add(1));
+        queue.put(message.offset, lease);
+        message.attempts = lease.attempts;
+        changes.push(LedgerChange::Put(message.queue, message.offset, lease));
+    }
+
     /// Lets the ack of a delivery finish its message even after a redelivery.
     ///
     /// The ledger keeps this in memory, until the message is done or the queue is reset.

@@ -219,8 +219,13 @@ impl Receiver {
                 &reader.unacknowledged,
                 &mut rows,
             );
-            for message in &pick.batch.messages {
+            for message in &mut pick.batch.messages {
                 let note = group_topic.notes.read(&state.store, (message.queue, message.offset));
+                if let Some(earlier) = note.as_ref().ok().and_then(|note| note.earlier_attempts)
+                    && demand.mode == Mode::Lease
+                {
+                    ledger.count_on_from(earlier, message, &mut changes);
+                }
                 group_topic.notes.announce_change((message.queue, message.offset));
                 pick.checkpoints.push(note.map(|note| note.checkpoint));
             }

@@ -83,6 +83,11 @@ impl Lease {
         Self(LeaseRecord { own_attempts, ..self.0 })
     }
 
+    /// Gives a new delivery another number.
+    pub(super) fn with_attempts(self, attempts: u32) -> Self {
+        Self(LeaseRecord { attempts: attempts.min(MAX_COUNT), ..self.0 })
+    }
+
     /// Returns the row of a job that another broker has released, and whose delay goes on here.
     pub(in crate::core) fn resting(rest: &Rest, now_ms: i64) -> Self {
         let cause = if rest.is_snoozed { ReleaseCause::Snoozed } else { ReleaseCause::Failed };

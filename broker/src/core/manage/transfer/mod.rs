@@ -22,7 +22,7 @@
 //! - A queue moves in offset order into one queue, which depends only on the list of targets.
 //! - Leased messages and open transactions stay until they end.
 //! - A job that has snoozed with a progress waits for others. It moves in its last minute.
-//! - In a job queue, a job with a longer delay moves at once, and keeps that delay and its attempts.
+//! - In a job queue, a job keeps its attempts. One with a longer delay moves at once, and keeps it.
 //!   A parent that waits for its children also keeps its condition.
 
 mod calls;

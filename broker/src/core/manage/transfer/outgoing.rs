@@ -152,9 +152,12 @@ impl Manager {
         of: &GroupTopic,
         leases: &[DeliveryRef],
     ) -> BTreeMap<usize, JobNote> {
+        let group = self.state.catalog.group(&of.group_name);
+        let is_job_queue = group.is_some_and(|group| is_queue_group(&group.config.attributes));
         let note = |(index, &DeliveryRef { queue, offset, .. })| {
             let row = *of.open_ledger()?.get(queue, offset)?;
-            Some((index, of.notes.get(&self.state.store, (queue, offset)).for_transfer(&row)?))
+            let note = of.notes.get(&self.state.store, (queue, offset));
+            Some((index, note.for_transfer(&row, is_job_queue)?))
         };
         leases.iter().enumerate().filter_map(note).collect()
     }

@@ -70,7 +70,8 @@ impl Manager {
                         break;
                     }
                     let Some((_, payload)) = source.take(queue, offset) else { continue };
-                    let note = of.notes.read(&state.store, (queue, offset))?;
+                    let mut note = of.notes.read(&state.store, (queue, offset))?;
+                    state.note_unacknowledged(&mut note, &lease);
                     messages.push((None, with_facts(payload, note.checkpoint.as_deref(), None)));
                     destination.notes.insert(rows.len(), note);
                     destination.rests.push(Rest::of(&lease, now_ms));

@@ -77,13 +77,19 @@ impl JobNote {
             || self.interrupted.is_some_and(|attempt| row.counted() < attempt)
     }
 
-    /// Returns the note for a copy on another broker, where attempts and pop times begin anew.
-    pub(in crate::core) fn for_transfer(&self, row: &Lease) -> Option<Self> {
+    /// Returns the note for a copy on another broker, where pop times begin anew.
+    ///
+    /// So do the attempts, except in a job queue.
+    pub(in crate::core) fn for_transfer(&self, row: &Lease, is_job_queue: bool) -> Option<Self> {
+        // A job may move again before its next delivery.
+        let used = row.counted().max(self.earlier_attempts.unwrap_or(0));
+        let earlier_attempts = if is_job_queue && used > 0 { Some(used) } else { None };
         let unnamed = |noted: &NotedAttempt| NotedAttempt { pop: 0, ..noted.clone() };
         let note = Self {
             error: self.error.clone(),
             history: self.history.iter().map(unnamed).collect(),
-            interrupted: self.resumes(row).then_some(1),
+            interrupted: self.resumes(row).then_some(earlier_attempts.unwrap_or(0) + 1),
+            earlier_attempts,
             ..Self::default()
         };
         (note != Self::default()).then_some(Self { is_transferred: true, ..note })
@@ -99,7 +105,7 @@ impl State {
         end_ms: Option<i64>,
     ) {
         let (pop, shift) = (lease.pop_time_ms, self.date_shift());
-        if note.attempt(pop).is_none() {
+        if note.attempt(pop).is_none() && note.resting_pop != Some(pop) {
             let worker = self.holders.name(lease.holder);
             let facts = Attempt {
                 attempt: lease.delivered_attempt(),
