@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use waybill_ops::access::remoting::READER;
 use waybill_protocol::handle::TopicType;
 use waybill_protocol::internal::POP_BATCH_SIZE;
+use waybill_protocol::internal::job_queue::PLACEMENT_VERSION;
 use waybill_protocol::internal::loopback::ON_LOOPBACK;
 use waybill_protocol::internal::pools::FILLS_BUSY_WORKERS;
 use waybill_protocol::internal::watchers::{WATCHER, WatcherRequest};
@@ -54,6 +55,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         client_slots: number(command.ext.get(CLIENT_SLOTS)),
         slot_epoch: number(command.ext.get(SLOT_EPOCH)),
         watcher: number(command.ext.get(WATCHER)),
+        home_version: number(command.ext.get(PLACEMENT_VERSION)),
         cluster: cluster_view(command),
     };
     let kind = pop.client_id.as_ref().and_then(|client| {
@@ -141,6 +143,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         client_slots: None,
         slot_epoch: None,
         watcher: None,
+        home_version: number(command.ext.get(PLACEMENT_VERSION)),
         cluster: None,
     };
     // The sidecars in one line must all wait for the same jobs.

@@ -39,6 +39,7 @@ async fn receive(broker: &TestBroker) {
         client_slots: None,
         slot_epoch: None,
         watcher: None,
+        home_version: None,
         batch_size: None,
         cluster: None,
         named: false,

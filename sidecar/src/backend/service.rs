@@ -148,7 +148,10 @@ impl MessageService {
                 | BackendError::NoPermission(_)
                 | BackendError::Illegal(_)
         );
-        if !moved {
+        let lacks_home = used.home().is_some()
+            && used.write_queues().is_empty()
+            && matches!(refusal, BackendError::Unavailable(_));
+        if !moved && !lacks_home {
             return Ok(None);
         }
         self.inner.topics.suspect(topic);

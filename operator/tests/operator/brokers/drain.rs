@@ -96,6 +96,7 @@ impl DrainRig {
             client_slots: None,
             slot_epoch: None,
             watcher: None,
+            home_version: None,
             batch_size: None,
             cluster: None,
             named: false,

@@ -153,8 +153,7 @@ impl MessageService {
             return self.pop_from(name, request, None).await.map_err(BackendError::from)?;
         }
         let first = route.next_pop();
-        let mut failure =
-            BackendError::NoPermission(format!("topic {} has no readable queue", request.topic));
+        let mut failure = route.missing_queue_error(&request.topic, "readable");
         for step in 0..brokers.len() {
             let Some(name) = brokers.get(first.wrapping_add(step) % brokers.len()) else { break };
             match self.pop_from(name, request, None).await {
@@ -189,6 +188,9 @@ impl MessageService {
         let code = if request.is_lite { own::POP_LITE_TOPICS } else { request::POP_MESSAGE };
         let mut command = Command::request(code).with_header(&header);
         self.add_uptime(&mut command);
+        if request.poll_ms > 0 {
+            self.inner.routes.add_home_version(&request.topic, &mut command);
+        }
         if request.max_messages > limits::POP_MESSAGES {
             command.ext.set_number(POP_BATCH_SIZE, request.max_messages);
         }

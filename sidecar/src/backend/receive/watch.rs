@@ -168,6 +168,7 @@ impl MessageService {
             attempt_id: None,
         };
         let mut command = Command::request(request::NOTIFICATION).with_header(&header);
+        self.inner.routes.add_home_version(topic, &mut command);
         if let Some(client) = lite_client {
             command.ext.set(IS_LITE_CONSUMER, "true");
             command.ext.set("clientId", client);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use waybill_protocol::internal::job_queue::Placement;
+use waybill_protocol::internal::job_queue::{PLACEMENT_VERSION, Placement};
 use waybill_protocol::remoting::{Command, TopicRouteData};
 
 use super::{Routes, TopicRoute};
@@ -27,6 +27,21 @@ pub(super) fn narrow(found: &mut Vec<TopicRouteData>, placement: &Placement) -> 
     })
 }
 
+impl TopicRoute {
+    /// Returns the error for a route without a `kind` of queue, such as "writable".
+    ///
+    /// A queue with a home has such a route while it moves to a broker that is away or has yet to
+    /// learn of the move. That passes, whereas a worker that hears of a missing permission exits.
+    pub(crate) fn missing_queue_error(&self, topic: &str, kind: &str) -> BackendError {
+        match self.placement.as_ref().and_then(|placement| placement.home.as_ref()) {
+            Some(home) => BackendError::Unavailable(format!(
+                "{home}, the home of {topic}, does not respond or is not {kind} just now; retry"
+            )),
+            None => BackendError::NoPermission(format!("topic {topic} has no {kind} queue")),
+        }
+    }
+}
+
 impl Routes {
     /// A move may begin between the answers of the new home and the old one. Then neither serves.
     pub(super) async fn look_up_with_home(&self, topic: &str) -> Result<TopicRoute, BackendError> {
@@ -44,6 +59,25 @@ impl Routes {
             && self.inner.topics.peek(topic).is_some_and(|route| route.version() < version)
         {
             self.forget_unless(topic, |route| route.version() >= version);
+            self.inner.moved.notify_waiters();
+        }
+    }
+
+    /// Lets a queue's home end a poll once the queue is spread, and so has jobs at other brokers.
+    pub(crate) fn add_home_version(&self, topic: &str, poll: &mut Command) {
+        if let Some(route) = self.known_home(topic) {
+            poll.ext.set_number(PLACEMENT_VERSION, route.version());
+        }
+    }
+
+    /// Waits until a queue has no home any more.
+    pub(crate) async fn wait_until_spread(&self, topic: &str) {
+        loop {
+            let notice = self.inner.moved.notified();
+            if self.topic(topic).await.is_ok_and(|route| route.home().is_none()) {
+                return;
+            }
+            notice.await;
         }
     }
 

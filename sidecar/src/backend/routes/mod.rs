@@ -17,6 +17,7 @@ use std::{
 
 use futures::future::join_all;
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 use waybill_net::remoting::{
     Transport, TransportError,
     cluster::{OWN_QUEUES, drop_deposed},
@@ -66,6 +67,8 @@ struct Inner {
     duplicate_names: DuplicateNames,
     logs_can_move: AtomicBool,
     locations: RwLock<Locations>,
+    /// Signals that a route has been given up for a newer placement.
+    moved: Notify,
 }
 
 /// The outcome of one request to all sources.
@@ -109,6 +112,7 @@ impl Routes {
             duplicate_names,
             logs_can_move: AtomicBool::new(false),
             locations: RwLock::default(),
+            moved: Notify::new(),
         });
         tokio::spawn(sources::follow(Arc::downgrade(&inner), generations));
         Self { inner }

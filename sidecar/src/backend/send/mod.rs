@@ -125,10 +125,7 @@ impl MessageService {
             )));
         };
         if queues.is_empty() {
-            return Err(BackendError::NoPermission(format!(
-                "topic {} has no writable queue",
-                request.topic
-            )));
+            return Err(route.missing_queue_error(&request.topic, "writable"));
         }
         let home = if group.is_none() { self.home_queues(route, request) } else { None };
         let first = match (group, &home) {

@@ -488,9 +488,12 @@ impl BrokerSearch {
         let failure = self.receiver.failure(brokers).filter(|_| !poll.is_patient());
         let end = poll.deadline.end;
         let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
+        let routes = self.service.routes();
         tokio::select! {
             biased;
             () = claimant.wait(poll, &sleep, rank) => {}
+            // The next receive watches all brokers, and takes turns if the queue has limits.
+            () = routes.wait_until_spread(topic), if route.home().is_some() => return Ok(false),
             wider = self.service.wider_route(topic, &route), if route.is_partial => {
                 self.route = wider;
             }

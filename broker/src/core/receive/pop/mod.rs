@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_schedule::{Cutoff, Shortfall};
 
 use self::answer::PopAnswer;
@@ -105,6 +106,15 @@ impl Receiver {
             Err(BrokerError::PollingFull(_)) => Ok(Notice::Full),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns whether a poll's sidecar waits only here, although its queue has been spread since.
+    ///
+    /// Such a poll must not wait. Its response tells the sidecar of the new placement.
+    fn misses_other_brokers(&self, pop: &Pop) -> bool {
+        let Some(version) = pop.home_version else { return false };
+        let is_spread = |newest: &Placement| newest.version > version && newest.home.is_none();
+        self.state.catalog.homes.with(&pop.topic, is_spread) == Some(true)
     }
 
     /// Releases messages whose client has given up during the pop, without counting the attempt.
@@ -214,6 +224,9 @@ impl Poll for PopPoll<'_> {
             && receiver.settle.refund_for(&resolved.group_topic, pop.client_id.as_deref(), pop.max)
         {
             return Ok(Attempt::Again);
+        }
+        if receiver.misses_other_brokers(pop) {
+            return Ok(Attempt::Closed);
         }
         self.shortfall = pick.shortfall;
         Ok(Attempt::Wait(Wait {

@@ -56,6 +56,8 @@ pub struct Pop {
     pub slot_epoch: Option<u64>,
     /// The sidecar's number in the line of watchers, if it may have been woken for this pop.
     pub watcher: Option<u64>,
+    /// The version of the placement by which its sidecar waits only at the queue's home.
+    pub home_version: Option<u64>,
     /// The group's state on other brokers, if the sidecar has asked them.
     pub cluster: Option<Box<ClusterView>>,
 }

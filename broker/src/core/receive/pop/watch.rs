@@ -48,6 +48,9 @@ impl Receiver {
                 return Ok(Notice::Nothing);
             }
         };
+        if self.misses_other_brokers(pop) {
+            return self.notice(pop, gone).await;
+        }
         let Ok(_counted) = self.count_poll(&group_topic.waiters, WaitKind::Notification) else {
             return self.notice(pop, gone).await;
         };

@@ -11,6 +11,8 @@ use crate::remoting::Command;
 
 /// Ext field of each response about a placed queue: the version of the placement that the broker
 /// knows. A caller whose route is older looks it up again.
+///
+/// A poll has this field if its sidecar waits only at the queue's home, as of that version.
 pub const PLACEMENT_VERSION: &str = "placementVersion";
 /// Ext field of such a response from the only broker of the queue.
 pub const IS_ONLY_BROKER: &str = "isOnlyBroker";
