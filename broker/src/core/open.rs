@@ -24,14 +24,18 @@ use crate::error::BrokerError;
 use crate::metrics::Metrics;
 use crate::rows::format;
 use crate::rows::lane::read_lane;
-use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
+use crate::rows::lease::{
+    LeaseRow, lease_key, progress_key, read_lease, read_progress, write_lease,
+};
 use crate::rows::stranded::{STRANDED, StrandedLease};
-use waybill_store::{Flush, FormatVersion, Keyspace, Options, Store};
+use waybill_store::{Batch, Flush, FormatVersion, Keyspace, Options, Store};
 
 /// More than a pop time from before the start can be ahead of the clock.
 const POP_AHEAD_MS: i64 = 60_000;
 /// Leases are read in pages, so that a start needs little more memory than they do.
 const LEASES_PER_PAGE: usize = 16_384;
+/// So many rows fit into the smallest segment.
+const LEASES_PER_BATCH: usize = 1_024;
 
 #[derive(Default)]
 struct LedgerRows {
@@ -59,6 +63,7 @@ impl Core {
     ) -> Result<Self, BrokerError> {
         let store = Store::open(options)?;
         let version = store.stated_format()?;
+        let is_from_backup = store.is_just_restored();
         let mut rows: HashMap<(u32, u32), LedgerRows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
             if key == FormatVersion::ROW_KEY {
@@ -73,10 +78,15 @@ impl Core {
             }
         }
         let mut holders = HashSet::new();
+        let mut in_doubt = Vec::new();
         for page in store.pages(Keyspace::Lease, LEASES_PER_PAGE) {
             for (key, value) in page? {
-                let row = read_lease(&key, &value)
+                let mut row = read_lease(&key, &value)
                     .map_err(|error| BrokerError::Internal(error.to_string()))?;
+                if is_from_backup && let Some(lease) = row.lease.after_restore() {
+                    row.lease = lease;
+                    in_doubt.push(row);
+                }
                 let of_ledger = rows.entry((row.group, row.topic)).or_default();
                 if of_ledger.being_reset.iter().any(|(queue, _)| *queue == row.queue) {
                     of_ledger.void.push((row.queue, row.offset));
@@ -86,6 +96,7 @@ impl Core {
                 of_ledger.leases.push((row.queue, row.offset, Lease::restore(row.lease)));
             }
         }
+        save_leases(&store, &in_doubt);
         for (key, value) in store.scan(Keyspace::Lane, &[])? {
             let ([group, topic, queue], row) = read_lane(&key, &value)
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
@@ -198,6 +209,20 @@ impl Core {
         self.state.store.clean_up(Keyspace::Lease, leases);
         let lanes = rows.lanes.iter().map(|(queue, row)| row.key(group, topic, *queue));
         self.state.store.clean_up(Keyspace::Lane, lanes);
+    }
+}
+
+fn save_leases(store: &Store, rows: &[LeaseRow]) {
+    for rows in rows.chunks(LEASES_PER_BATCH) {
+        let mut batch = Batch::new();
+        for row in rows {
+            let mut value = Vec::new();
+            write_lease(&row.lease, &mut value);
+            let key = lease_key(row.group, row.topic, row.queue, row.offset);
+            batch.put(Keyspace::Lease, &key, &value);
+        }
+        // No need to wait: every later write follows it in the log.
+        drop(store.submit(batch));
     }
 }
 

@@ -130,6 +130,24 @@ impl LeaseRecord {
         client_chose_duration: false,
     };
 
+    /// Returns the row that a restore from a backup leaves of a lease that sidecars renew.
+    ///
+    /// Its worker may have finished the job after the backup, and will not say so again. So no
+    /// sidecar may adopt the lease, and its expiry uses no attempt.
+    pub(crate) fn after_restore(&self) -> Option<Self> {
+        let is_running = matches!(self.state, LeaseState::Running { .. });
+        if !is_running || self.changed_by != ChangedBy::Renewal {
+            return None;
+        }
+        Some(Self {
+            state: LeaseState::InDoubt,
+            changes: 0,
+            renewals: 0,
+            changed_by: ChangedBy::Unknown,
+            ..*self
+        })
+    }
+
     /// Returns whether the deaths may all be those of earlier holders.
     pub(crate) fn may_have_earlier_deaths(&self) -> bool {
         self.deaths > 0 && self.pop_time_ms != self.first_pop_ms

@@ -16,6 +16,7 @@ mod polls;
 mod rates;
 mod redrive;
 mod reset;
+mod restored;
 mod retry;
 mod session_news;
 mod several_queues;

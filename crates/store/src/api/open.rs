@@ -46,6 +46,13 @@ impl Store {
         .inspect(|store| store.shared().guard_volume_if_needed())
     }
 
+    /// Returns whether the store comes from a backup, and nothing was written to it since.
+    #[must_use]
+    pub fn is_just_restored(&self) -> bool {
+        let text = std::fs::read_to_string(self.shared().options.dir.join(directory::RESTORED));
+        text.is_ok_and(|end| end == self.stats().log_end.to_string())
+    }
+
     fn start(
         shared: Arc<Shared>,
         link: Option<Arc<Link>>,

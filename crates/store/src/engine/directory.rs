@@ -14,6 +14,8 @@ use crate::options::Options;
 
 /// The directory in which a restore assembles the store.
 pub(crate) const RESTORING: &str = "restoring";
+/// The file that has the position at which a restored log ended, in decimal.
+pub(crate) const RESTORED: &str = "restored";
 /// The directory in which a repair assembles the new store.
 pub(crate) const REPAIRING: &str = "repairing";
 /// The directory of the new store while a repair swaps it in.

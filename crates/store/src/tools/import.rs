@@ -4,14 +4,14 @@
 //! then no broker opens the directory, because it would start without messages.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::api::Store;
 use crate::disk::lock::DirLock;
 use crate::disk::modes::{self, LOG_DIR};
-use crate::engine::directory::RESTORING;
+use crate::engine::directory::{RESTORED, RESTORING};
 use crate::error::{StoreError, io_error};
 use crate::index::Index;
 use crate::log::confirmed;
@@ -82,12 +82,14 @@ impl Import {
             let reason = format!("the log ends at position {found} instead of {end}");
             return Err(StoreError::Unusable(reason.into()));
         }
+        write_end(&staging, end).map_err(|error| io_error("writing in", &staging, error))?;
         if let Some(owner) = modes::other_owner(&self.dir) {
             // Best effort: in a container, root may lack this right and also run the broker.
             let _ = modes::give_to(&staging, &owner);
         }
         let publish = || {
             fs::rename(staging.join(INDEX), self.dir.join(INDEX))?;
+            fs::rename(staging.join(RESTORED), self.dir.join(RESTORED))?;
             sync_dir(&self.dir)?;
             fs::rename(&log, Options::new(&self.dir).log_dir())?;
             sync_dir(&self.dir)?;
@@ -100,6 +102,14 @@ impl Import {
     }
 }
 
+fn write_end(dir: &Path, end: u64) -> io::Result<()> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(modes::of_files(dir));
+    let mut file = options.open(dir.join(RESTORED))?;
+    file.write_all(end.to_string().as_bytes())?;
+    file.sync_all()
+}
+
 fn check_empty(dir: &Path) -> Result<(), StoreError> {
     let failed = |error| io_error("reading", dir, error);
     let is_unfinished = dir.join(RESTORING).exists();
@@ -107,7 +117,7 @@ fn check_empty(dir: &Path) -> Result<(), StoreError> {
         let name = entry.map_err(failed)?.file_name();
         match name.to_str() {
             Some("lock" | "lost+found" | RESTORING) => {}
-            Some(INDEX) if is_unfinished => {}
+            Some(INDEX | RESTORED) if is_unfinished => {}
             _ => {
                 let reason = format!(
                     "{} is not empty; a restore overwrites nothing, so choose another directory",
