@@ -182,7 +182,7 @@ impl Receiver {
         memory: &mut LimitMemory,
     ) {
         let now_ms = self.state.now();
-        if now_ms < memory.next_warning_ms {
+        if now_ms < memory.next_warning_ms || self.state.is_only_broker(&group.config.group_name) {
             return;
         }
         memory.next_warning_ms = now_ms + WARN_EVERY_MS;
