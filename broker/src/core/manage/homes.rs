@@ -17,7 +17,7 @@ impl Manager {
     /// Returns whether this broker would take the jobs of a transfer.
     pub(crate) fn has_room(&self) -> bool {
         self.state.store.admit(Admit::Append).is_ok()
-            && self.retention.is_near_retention_limit().is_ok_and(|is_near| !is_near)
+            && self.retention.has_space_for_transfers().unwrap_or(false)
     }
 
     /// Returns whether this broker has a topic or the group of a job queue.

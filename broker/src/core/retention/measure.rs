@@ -87,10 +87,14 @@ impl Retainer {
         !self.state.store.has_objects() && self.state.store.health() == Health::DiskFull
     }
 
-    /// Returns whether the log is too near a limit on its size to take another broker's messages.
-    pub(in crate::core) fn is_near_retention_limit(&self) -> Result<bool, StoreError> {
+    /// Returns whether another broker's messages would push no unfinished one out of the log.
+    pub(in crate::core) fn has_space_for_transfers(&self) -> Result<bool, StoreError> {
         let bytes = log_bytes(&self.state.store.segments());
-        Ok(bytes > self.disk_facts()?.log_limit(policy(self), bytes, Level::Transfers).bytes)
+        if bytes <= self.disk_facts()?.log_limit(policy(self), bytes, Level::Transfers).bytes {
+            return Ok(true);
+        }
+        // A busy log is always at its limit. With only job queues, it then drops ended jobs.
+        Ok(!self.append.lacks_space() && self.has_only_job_queues()?)
     }
 
     /// Sets the space for sends, with what a pass has found.

@@ -37,7 +37,7 @@ impl Retainer {
     }
 
     /// Returns whether a truncation can drop no message of a plain topic.
-    fn has_only_job_queues(&self) -> Result<bool, StoreError> {
+    pub(super) fn has_only_job_queues(&self) -> Result<bool, StoreError> {
         let end = self.state.store.log_end();
         Ok(self.first_to_keep()? >= end)
     }

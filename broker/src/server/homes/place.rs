@@ -171,8 +171,9 @@ fn roomiest(situation: &Situation) -> Result<&str, BrokerError> {
 fn check_target(situation: &Situation, name: &str) -> Result<(), BrokerError> {
     match situation.votes.iter().find(|vote| vote.broker == name) {
         Some(vote) if vote.is_writable && vote.has_room => Ok(()),
-        Some(_) => Err(BrokerError::InvalidParameter(format!(
-            "the broker {name} is read-only or nearly full; choose another home"
+        Some(vote) => Err(BrokerError::InvalidParameter(format!(
+            "the broker {name} is {}; choose another home",
+            if vote.is_writable { "nearly full" } else { "read-only" }
         ))),
         None if situation.members.is_gone(name) => {
             let names = Vec::from_iter(situation.members.names.iter().map(String::as_str));

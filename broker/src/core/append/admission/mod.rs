@@ -110,6 +110,13 @@ impl Appender {
         Ok(reservation)
     }
 
+    /// Counts another broker's messages as sends, so that a transfer stops where those would.
+    pub(in crate::core) fn count_transferred(&self, bytes: u64) {
+        if self.is_at_limit() {
+            self.admission.space.lock().spend(bytes);
+        }
+    }
+
     /// Refuses a delayed message if such messages fill the disk up to its limit.
     pub(super) fn check_space_for_delay(&self, topic: &str) -> Result<(), BrokerError> {
         let has_share =

@@ -37,14 +37,15 @@ impl Manager {
     pub(crate) async fn store_transferred(&self, body: Bytes) -> Result<bool, BrokerError> {
         self.state.may_send()?;
         self.state.store.admit(Admit::Append)?;
-        if self.retention.is_near_retention_limit()? {
-            let reason = "its log is within a tenth of diskMaxUsedSpaceRatio or logBytesMax, where \
-                          retention drops unread messages; give it more space";
+        if !self.retention.has_space_for_transfers()? {
+            let reason = "its log is within a tenth of diskMaxUsedSpaceRatio or logBytesMax, with \
+                          unfinished jobs or plain topics that must stay; give it more space";
             return Err(BrokerError::NoPermission(reason.into()));
         }
         if body.is_empty() {
             return Ok(true);
         }
+        self.append.count_transferred(body.len() as u64);
         let Shipment { destination, messages } = Shipment::decode(body)
             .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
         let Destination { topic, queue, group, mut notes, are_records, rests, extra } = destination;
