@@ -1043,7 +1043,7 @@ spec:
     rules:
     - alert: WaybillNobodyConsumes
       expr: "sum by (namespace, topic, consumer_group) (\n  waybill_consumer_startable_messages\n  or -waybill_consumer_waiting_messages{reason=\"slots\"}\n  or waybill_consumer_waiting_messages{reason=~\"\
-        paused|not_readable\"}\n  or rocketmq_consumer_ready_messages\n) > 0\nunless on (namespace, topic, consumer_group)\nsum by (namespace, topic, consumer_group) (rate(rocketmq_messages_out_total[10m]))\
+        paused|not_readable|move_blocked\"}\n  or rocketmq_consumer_ready_messages\n) > 0\nunless on (namespace, topic, consumer_group)\nsum by (namespace, topic, consumer_group) (rate(rocketmq_messages_out_total[10m]))\
         \ > 0\nunless on (namespace, topic, consumer_group)\nsum by (namespace, topic, consumer_group) (rocketmq_consumer_inflight_messages) > 0\nunless on (namespace, consumer_group) (\n  sum by (namespace,\
         \ consumer_group) (rocketmq_consumer_inflight_messages) > 0\n  unless sum by (namespace, consumer_group) (rate(rocketmq_messages_out_total[10m])) > 0\n)"
       for: 10m

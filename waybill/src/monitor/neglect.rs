@@ -139,7 +139,7 @@ fn check_stall(group: &str, activity: &Activity, backlog: &Backlog, notices: &mu
     let is_idle = activity.in_flight == 0 && activity.oldest_ms >= PATIENCE_MS;
     for (topic, waiting) in &backlog.topics {
         for jobs in waiting.reasons() {
-            if jobs.reason == Blocked::NotReadable
+            if matches!(jobs.reason, Blocked::NotReadable | Blocked::MoveBlocked { .. })
                 || (jobs.reason == Blocked::NotReceiving && is_idle)
             {
                 let reason = format!("In {topic}, {}", count_text(jobs, group));

@@ -211,6 +211,9 @@ impl<'a> GroupView<'a> {
         // A pop fails with an error for these.
         let closed = if receiver.state.store.admit(Admit::State).is_err() {
             Some(Blocked::StoreUnavailable)
+        } else if receiver.state.other_home(&topic.config.topic_name).is_some() {
+            let obstacle = receiver.state.catalog.homes.obstacle(&topic.config.topic_name);
+            Some(obstacle.map_or(Blocked::Moving, |cause| Blocked::MoveBlocked { cause }))
         } else {
             receiver.check_readable(Some(group), Some(&topic)).err().map(ReadBan::reason)
         };

@@ -38,6 +38,8 @@ pub(crate) struct Homes {
     announced: RwLock<BTreeSet<String>>,
     /// Signals a new placement to the task that releases those jobs.
     pub(crate) may_release: Notify,
+    /// By queue, why the last try to hand it over to its home has failed.
+    obstacles: Mutex<BTreeMap<String, String>>,
     /// Locked for the whole of a proposal, so that one broker never uses a ballot twice.
     pub(crate) proposing: tokio::sync::Mutex<()>,
 }
@@ -147,6 +149,15 @@ impl Homes {
         if rows.get(name).and_then(|row| row.agreed.as_ref()) == Some(placement) {
             self.announced.write().insert(name.to_owned());
         }
+    }
+
+    /// Replaces the reasons why queues cannot leave this broker.
+    pub(crate) fn set_obstacles(&self, obstacles: BTreeMap<String, String>) {
+        *self.obstacles.lock() = obstacles;
+    }
+
+    pub(crate) fn obstacle(&self, name: &str) -> Option<String> {
+        self.obstacles.lock().get(name).cloned()
     }
 
     /// Returns whether a broker that a queue is leaving may still take its jobs.

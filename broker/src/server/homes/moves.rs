@@ -4,6 +4,7 @@
 //! queue's jobs. It transfers them as in a drain, and waits for those that are running. Only then
 //! does it delete its part and leave the placement. Every step can be repeated after a crash.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -24,6 +25,7 @@ pub(super) async fn run(broker: &Broker) {
         let core = broker.core();
         let homes = &core.state.catalog().homes;
         let mut is_busy = false;
+        let mut obstacles = BTreeMap::new();
         for (queue, placement) in homes.select(|placement| placement.home.is_some()) {
             if placement.is_served_by(broker.name()) {
                 place::leave_if_read_only(broker, &queue).await;
@@ -31,11 +33,16 @@ pub(super) async fn run(broker: &Broker) {
                 match hand_over(broker, &queue).await {
                     Ok(moved) => is_busy |= moved > 0,
                     Err(error) => {
-                        warn!(queue, %error, "cannot move a job queue to its home, retrying");
+                        let cause = error.to_string();
+                        if homes.obstacle(&queue).as_ref() != Some(&cause) {
+                            warn!(queue, %error, "cannot move a job queue to its home, retrying");
+                        }
+                        obstacles.insert(queue, cause);
                     }
                 }
             }
         }
+        homes.set_obstacles(obstacles);
         if !is_busy {
             let _due = timeout(PAUSE, homes.changed.notified()).await;
         }

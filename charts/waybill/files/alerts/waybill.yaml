@@ -174,7 +174,7 @@ groups:
           sum by (namespace, topic, consumer_group) (
             waybill_consumer_startable_messages
             or -waybill_consumer_waiting_messages{reason="slots"}
-            or waybill_consumer_waiting_messages{reason=~"paused|not_readable"}
+            or waybill_consumer_waiting_messages{reason=~"paused|not_readable|move_blocked"}
             or rocketmq_consumer_ready_messages
           ) > 0
           unless on (namespace, topic, consumer_group)

@@ -63,6 +63,18 @@ super::row::reasons! {
         remedy: "Release it with `waybill queue resume GROUP --tenant TENANT`.",
         needs_worker: false,
     }
+    MoveBlocked { cause: String } => {
+        label: "move_blocked",
+        sentence: "the job queue cannot move to its new home ({cause})",
+        remedy: "Repair that broker, or choose another with `waybill queue move GROUP`.",
+        needs_worker: false,
+    }
+    Moving => {
+        label: "moving",
+        sentence: "the job queue is moving to its new home",
+        remedy: "Wait. The jobs begin when they have arrived there.",
+        needs_worker: false,
+    }
     NotReadable => {
         label: "not_readable",
         sentence: "the topic or its broker may not be read",

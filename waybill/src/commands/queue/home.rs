@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use waybill_protocol::internal::job_queue::Placement;
+use waybill_protocol::internal::shell::quote;
 use waybill_sidecar::http::wire::{QueueHome, QueueMove};
 
 use super::brokers::QueueBrokers;
@@ -13,6 +14,8 @@ use crate::output::{self, Format};
 
 /// The time between two looks at a move.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
+/// After so many looks, the command says where to find the reason.
+const PATIENT_LOOKS: u64 = 40;
 
 pub(super) async fn run(args: &MoveArgs, format: Format) -> Result<(), Failure> {
     let name = &args.queue.name;
@@ -28,14 +31,26 @@ pub(super) async fn run(args: &MoveArgs, format: Format) -> Result<(), Failure> 
     })
 }
 
+async fn pause(name: &str, looks: &mut u64) {
+    *looks += 1;
+    if *looks == PATIENT_LOOKS {
+        output::note(&format!(
+            "{name} is still moving; `waybill queue describe {}` shows the jobs that run or wait",
+            quote(name)
+        ));
+    }
+    tokio::time::sleep(WAIT_INTERVAL).await;
+}
+
 async fn at_brokers(args: &MoveArgs) -> Result<Placement, Failure> {
     let name = &args.queue.name;
     let brokers = QueueBrokers::new(&args.queue.address);
     let failure = |error| brokers.failure(error, name);
     let (broker, mut placement) =
         brokers.queues().begin_move(name, &args.home).await.map_err(failure)?;
+    let mut looks = 0;
     while args.wait && !placement.leaving.is_empty() {
-        tokio::time::sleep(WAIT_INTERVAL).await;
+        pause(name, &mut looks).await;
         placement = brokers.queues().placement_at(&broker, name).await.map_err(failure)?;
     }
     Ok(placement)
@@ -45,8 +60,9 @@ async fn through(endpoint: Endpoint<'_>, args: &MoveArgs) -> Result<Placement, F
     let name = &args.queue.name;
     let wanted = QueueMove { home: args.home.clone() };
     let mut place: QueueHome = endpoint.post(&path(name, "/move"), &wanted).await?;
+    let mut looks = 0;
     while args.wait && place.moving_from.is_some() {
-        tokio::time::sleep(WAIT_INTERVAL).await;
+        pause(name, &mut looks).await;
         place = endpoint.get(&path(name, "")).await?;
     }
     Ok(placement(&place.home, &place.moving_from))
