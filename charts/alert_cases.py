@@ -226,6 +226,7 @@ def waits(oldest: Timeline, limit: Timeline) -> list[Series]:
 
 BILL = GROUP | {"function": "bill"}
 MAIL_WORKS = ends("mail", {0: 0}, {0: "+40"})
+SCRAPED_MAIL = [*MAIL_WORKS, Series("up", BROKER, {0: 1})]
 
 CASES: dict[str, list[Case]] = {
     "WaybillBrokerDown": [*gauge("up", BROKER, 1, 0, 2), Silent(one("up", PROXY, step(1, 0)))],
@@ -282,6 +283,10 @@ CASES: dict[str, list[Case]] = {
         Silent([*MAIL_WORKS, *ends("bill", step(0, "+2"), {0: "+1"})]),
         Silent([*MAIL_WORKS, *ends("bill", step(0, 2), {0: 0})]),
         Silent(ends("bill", step(0, "+9"), {0: 0})),  # WaybillJobsFail tells
+        # All attempts end before the function's first scrape.
+        Fires(600, SHOP | BILL, [*SCRAPED_MAIL, *ends("bill", step(None, 100), step(None, 0))]),
+        Silent([*SCRAPED_MAIL, *ends("bill", step(None, 3), step(None, 100))]),
+        Silent([*SCRAPED_MAIL, *ends("bill", {0: 100}, {0: 0})]),  # a new Prometheus finds them
     ],
     "WaybillWorkerStuck": [
         Fires(900, SHOP | BILL, attempts(step(10, 301), runs=10), "5m 1s"),

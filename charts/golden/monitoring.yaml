@@ -1074,7 +1074,9 @@ spec:
       expr: "(\n  sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"}[15m])) >= 3\n  > 3 * sum by (namespace, consumer_group, function)\
         \ (increase(waybill_function_outcomes_total{outcome=\"succeeded\"}[15m]))\n  or sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"\
         }[6h])) >= 3\n  and sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"}[1h])) > 0\n  unless sum by (namespace, consumer_group, function)\
-        \ (increase(waybill_function_outcomes_total{outcome=\"succeeded\"}[6h])) > 0\n)\nand on (namespace, consumer_group)\nsum by (namespace, consumer_group) (increase(waybill_function_outcomes_total{outcome=\"\
+        \ (increase(waybill_function_outcomes_total{outcome=\"succeeded\"}[6h])) > 0\n  or sum by (namespace, consumer_group, function) (\n    waybill_function_outcomes_total{outcome=~\"failed|timed_out\"\
+        }\n    and count_over_time(waybill_function_outcomes_total{outcome=~\"failed|timed_out\"}[1h])\n    < on (job, instance) group_left max by (job, instance) (sum_over_time(up[1h]))\n  ) >= 3\n  unless\
+        \ sum by (namespace, consumer_group, function) (waybill_function_outcomes_total{outcome=\"succeeded\"}) > 0\n)\nand on (namespace, consumer_group)\nsum by (namespace, consumer_group) (increase(waybill_function_outcomes_total{outcome=\"\
         succeeded\"}[6h])) > 0"
       for: 10m
       labels:

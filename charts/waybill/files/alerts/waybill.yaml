@@ -206,8 +206,9 @@ groups:
           description: Its jobs are retried, and become dead letters after their last attempt.
           runbook_url: docs/alerts.md#waybilljobsfail
       - alert: WaybillFunctionFails
-        # The second term is for functions that run seldom. The last leaves a queue in which
-        # everything fails to WaybillJobsFail.
+        # The second term is for functions that run seldom. The third finds a new series, as in
+        # WaybillDeadLetters: all jobs of a nightly batch may fail before its first scrape. The last
+        # leaves a queue in which everything fails to WaybillJobsFail.
         expr: |-
           (
             sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[15m])) >= 3
@@ -215,6 +216,12 @@ groups:
             or sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[6h])) >= 3
             and sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[1h])) > 0
             unless sum by (namespace, consumer_group, function) (increase(waybill_function_outcomes_total{outcome="succeeded"}[6h])) > 0
+            or sum by (namespace, consumer_group, function) (
+              waybill_function_outcomes_total{outcome=~"failed|timed_out"}
+              and count_over_time(waybill_function_outcomes_total{outcome=~"failed|timed_out"}[1h])
+              < on (job, instance) group_left max by (job, instance) (sum_over_time(up[1h]))
+            ) >= 3
+            unless sum by (namespace, consumer_group, function) (waybill_function_outcomes_total{outcome="succeeded"}) > 0
           )
           and on (namespace, consumer_group)
           sum by (namespace, consumer_group) (increase(waybill_function_outcomes_total{outcome="succeeded"}[6h])) > 0
