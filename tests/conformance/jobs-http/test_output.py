@@ -152,9 +152,9 @@ def test_a_follower_goes_with_its_job_to_another_home(
     (job,) = queue.receive(**LONG)
     write(queue.sidecar, job, 0, "new home")
     queue.report("ack", job)
-    # A move restarts the attempts.
-    assert "".join(map(shown, parts)) == ", unseen[1]new home"
-    assert "".join(map(shown, follow(queue, "a"))) == "[1]old home, unseen[1]new home"
+    # A job keeps its attempts in a move.
+    assert "".join(map(shown, parts)) == ", unseen[2]new home"
+    assert "".join(map(shown, follow(queue, "a"))) == "[1]old home, unseen[2]new home"
 
 
 def test_what_a_program_prints_reaches_the_command_and_the_console(folder: Path) -> None:
