@@ -17,7 +17,7 @@ use crate::rows::logs::{self, LogsRow};
 
 pub(crate) struct Identity {
     rows: Mutex<Rows>,
-    /// Whether the broker has asked its peers since its start, or has met one before.
+    /// Whether the broker has asked its peers since its start, or has met one under this name.
     has_asked: AtomicBool,
     /// Spares each request the lock.
     has_lost: AtomicBool,
@@ -34,7 +34,7 @@ struct Rows {
 }
 
 impl Identity {
-    pub(crate) fn load(core: &Core) -> Result<Self, BrokerError> {
+    pub(crate) fn load(core: &Core, name: &str) -> Result<Self, BrokerError> {
         let mut row = match core.state.store().get(Keyspace::Meta, logs::KEY)? {
             Some(value) => serde_json::from_slice(&value).map_err(|error| {
                 BrokerError::Internal(format!("row logs is malformed: {error}"))
@@ -44,11 +44,22 @@ impl Identity {
         if row.own.record.id.is_empty() {
             row.own.record.id = core.append.recall_key.log_id();
         }
+        if row.broker.is_empty() {
+            name.clone_into(&mut row.broker);
+        }
+        let stored = row.clone();
+        // A loss belongs to a name. After volumes were mixed up, it must not follow one of them back
+        // to its own broker, and only the peers know which log the present name should have.
+        let is_renamed = row.broker != name;
+        if is_renamed {
+            name.clone_into(&mut row.broker);
+            row.own.lost.clear();
+        }
         Ok(Self {
-            has_asked: AtomicBool::new(!row.peers.is_empty()),
+            has_asked: AtomicBool::new(!row.peers.is_empty() && !is_renamed),
             has_lost: AtomicBool::new(!row.own.lost.is_empty()),
             has_older_peer: AtomicBool::new(false),
-            rows: Mutex::new(Rows { current: row.clone(), stored: row }),
+            rows: Mutex::new(Rows { current: row, stored }),
             changed: Notify::new(),
         })
     }

@@ -14,6 +14,8 @@ pub(crate) const KEY: &[u8] = b"logs";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LogsRow {
+    /// The name under which the log was last opened.
+    pub(crate) broker: String,
     pub(crate) own: OwnLog,
     pub(crate) peers: LogMemory,
 }

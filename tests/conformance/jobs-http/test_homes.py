@@ -253,6 +253,28 @@ def test_a_read_only_home_hands_over_everything(homes: Homes) -> None:
     assert queue.sidecar.call("queues/q/schedules/nightly")["cron"] == NIGHTLY["cron"]
 
 
+@pytest.mark.parametrize("is_old_away", [True, False], ids=["old", "new"])
+def test_a_moving_queue_is_paused_while_one_home_is_away(homes: Homes, is_old_away: bool) -> None:
+    queue = JobQueue(homes, "q")
+    queue.send()
+    # The running job keeps the move from ending.
+    queue.receive(invisibleMs=600_000)
+    old = homes.home("q")
+    new = homes.other_than(old)
+    homes.run(f"queue move q --home {new}")
+    away = homes.broker(old if is_old_away else new)
+    away.server.kill()
+    homes.run("queue pause q")
+    put(homes.add_sidecar(), "q", method="PATCH", retries=9)
+    away.server.start()
+
+    def settings() -> list[tuple[bool, int]]:
+        found = command(away, "queue list")
+        return [(each["paused"], each["settings"]["retries"]) for each in found]
+
+    until("it has the changes", lambda: settings() == [(True, 9)])
+
+
 def test_an_ordered_queue_keeps_its_order(homes: Homes) -> None:
     queue = JobQueue(homes, "q", ordered=True)
     for number in range(3):

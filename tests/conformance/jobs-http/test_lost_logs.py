@@ -132,6 +132,55 @@ def test_a_loss_is_reported_until_it_is_accepted(
     assert [lost["id"] for lost in page(broker)["log"]["lost"]] == [log_id]
 
 
+def swap(first: Caller, second: Caller) -> None:
+    for broker in (first, second):
+        # A clean stop stores all that the broker knows.
+        broker.server.stop()
+    (folder_of(first) / "data").rename(folder_of(first) / "other")
+    (folder_of(second) / "data").rename(folder_of(first) / "data")
+    (folder_of(first) / "other").rename(folder_of(second) / "data")
+
+
+def test_swapped_volumes_are_no_loss_once_they_are_back(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    _, *pair = refusing_peers(stack, folder).brokers
+    logs = [page(broker)["log"] for broker in pair]
+    swap(*pair)
+    for broker in pair:
+        start_with_loss(broker)
+    swap(*pair)
+    for broker in pair:
+        broker.server.start()
+    assert [page(broker)["log"] for broker in pair] == logs
+
+
+def test_a_refusing_broker_hands_over_no_job_of_a_wrong_volume(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    cluster = refusing_peers(stack, folder)
+    home, other, _ = cluster.brokers
+    create = ["queue", "create", "q", "--home", "broker-0", "--cluster", home.address]
+    until("the brokers agree on the home", lambda: attempt(WAYBILL, *create).returncode == 0)
+    sidecar = cluster.sidecar
+    sidecar.call("topics/q/messages", once("order"))
+    waybill("backup", "create", "--to", folder / "backups", "--broker", home.address)
+    (job,) = sidecar.call("topics/q/groups/q/receive", {})["messages"]
+    sidecar.call(f"leases/{job['receiptHandle']}/ack", {})
+    erase(other)
+    store = folder_of(other) / "data"
+    waybill("backup", "restore", "latest", "--from", folder / "backups", "--store", store)
+    start_with_loss(other)
+    assert sidecar.call("topics/q/groups/q/receive", {"waitMs": 2_000})["messages"] == []
+
+
+def test_an_accepted_loss_needs_the_id_of_a_log(folder: Path) -> None:
+    file = folder / "broker.yaml"
+    file.write_text('acceptedLogLosses: ["*"]\n')
+    done = attempt(WAYBILL, "config", "check", "--broker-config", file)
+    assert done.returncode == 64 and "acceptedLogLosses" in done.stderr
+
+
 def test_a_removed_broker_may_return_empty(stack: contextlib.ExitStack, folder: Path) -> None:
     cluster = refusing_peers(stack, folder)
     *others, broker = cluster.brokers

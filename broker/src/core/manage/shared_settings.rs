@@ -49,7 +49,9 @@ impl Manager {
     /// Records the deletion of a spread job queue, since a broker that is away may still have it.
     pub(super) fn record_deletion(&self, group: &GroupInfo) -> Result<Batch, BrokerError> {
         let mut batch = Batch::new();
-        if !self.state.shares_settings_of(group) {
+        // The end of a move deletes a part too, but not the queue.
+        let has_home = self.state.catalog.homes.has_home(&group.config.group_name);
+        if has_home || !self.state.shares_settings_of(group) {
             return Ok(batch);
         }
         let rows = self.state.store.scan(Keyspace::Meta, deleted_queue::PREFIX)?;
@@ -75,7 +77,7 @@ impl Manager {
         Ok(value.and_then(|value| deleted_queue::read(&value)))
     }
 
-    /// Returns the settings that have a version, for each spread job queue that has any.
+    /// Returns the settings that have a version, for each spread or moving job queue that has any.
     pub(crate) fn shared_settings(&self) -> BTreeMap<String, VersionedSettings> {
         let mut all = BTreeMap::new();
         for group in self.state.catalog.groups() {

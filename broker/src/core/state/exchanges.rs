@@ -1,13 +1,13 @@
 //! Whether this broker has compared its settings with the others since it was last away.
 //!
-//! A spread job queue may have been paused meanwhile, and so delivers nothing until then.
+//! A spread or moving job queue may have been paused meanwhile, and so delivers nothing until then.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::job_queue::{Placement, is_queue_group};
 
 use super::State;
 use crate::rows::group::GroupInfo;
@@ -57,13 +57,16 @@ impl Exchanges {
 }
 
 impl State {
-    /// Returns whether a group belongs to a job queue that other brokers may deliver too.
+    /// Returns whether a group belongs to a job queue that is spread, or moves from or to here.
     #[inline]
     pub(crate) fn shares_settings_of(&self, group: &GroupInfo) -> bool {
         let config = self.config.load();
+        let is_shared = |placement: &Placement| {
+            placement.only_broker().is_none() && placement.includes(&config.broker_name)
+        };
         !(config.cluster_brokers.is_empty() && config.takeover_peers.is_empty())
             && is_queue_group(&group.config.attributes)
-            && !self.catalog.homes.has_home(&group.config.group_name)
+            && self.catalog.homes.with(&group.config.group_name, is_shared).unwrap_or(true)
     }
 
     /// Returns the latest absence, unless an exchange has followed it.

@@ -25,7 +25,7 @@ pub(super) enum PeerRequest {
     Accept { queue: String, proposal: Proposal },
     /// Agreed placements. With `is_whole`, the sender has just heard those of every broker.
     Learn { placements: BTreeMap<String, Placement>, is_whole: bool },
-    /// Settings of spread queues, of which the newer ones count.
+    /// Settings of spread and moving queues, of which the newer ones count.
     Merge { settings: SharedSettings },
     /// Returns all placements, and all settings with a version, unless they have these digests.
     Compare {
@@ -156,17 +156,38 @@ async fn call(broker: &Broker, name: &str, request: &PeerRequest) -> Result<(), 
     Ok(())
 }
 
+/// Gives a moving queue's home the changes of settings that it has missed.
+async fn pass_settings_on(broker: &Broker, queue: &str, home: &str) -> Result<(), BrokerError> {
+    let mut settings = broker.core().manage.shared_settings();
+    settings.retain(|name, _settings| name == queue);
+    if settings.is_empty() {
+        return Ok(());
+    }
+    Box::pin(call(broker, home, &PeerRequest::Merge { settings })).await
+}
+
 /// Creates the queue where the placement wants it. A broker that is away gets it later.
+///
+/// Each pass of a move begins with this.
 pub(super) async fn create(
     broker: &Broker,
     placement: Placement,
     definition: Option<Definition>,
 ) -> Result<(), BrokerError> {
+    // Such a broker may have another's old volume, whose jobs have run since.
+    if let Some(reason) = broker.reason_to_refuse() {
+        return Err(BrokerError::PeerUnavailable(reason));
+    }
     let Some(definition) = definition else { return Ok(()) };
+    let queue = definition.group.group_name.clone();
     let home = placement.home.clone();
     let request = PeerRequest::Receive { placement, definition: Box::new(definition) };
     if home.is_none() {
         ask(broker, &request).await;
     }
-    call(broker, home.as_deref().unwrap_or(broker.name()), &request).await
+    call(broker, home.as_deref().unwrap_or(broker.name()), &request).await?;
+    match &home {
+        Some(home) => pass_settings_on(broker, &queue, home).await,
+        None => Ok(()),
+    }
 }

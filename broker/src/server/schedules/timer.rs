@@ -94,6 +94,10 @@ async fn run_reviews(broker: &Broker) {
 fn queues(broker: &Broker) -> Vec<Queue<'_>> {
     let core = broker.core();
     let mut queues = Vec::new();
+    // Its log may be an old one of another broker, whose schedules have changed since.
+    if broker.reason_to_refuse().is_some() {
+        return queues;
+    }
     for table in core.schedules.tables() {
         if table.index().role.is_some()
             && let Some(topic) = core.state.catalog().topic_by_id(table.topic)

@@ -21,6 +21,8 @@ pub(super) struct Survey {
     responding: Vec<Holder>,
     /// That of the first other broker.
     failure: Option<QueueError>,
+    /// Whether a change may go ahead without the silent brokers.
+    is_excused: bool,
     pub(super) joined: Parts,
 }
 
@@ -54,7 +56,7 @@ impl Queues<'_> {
             }
         }
         let joined = Parts::join(&parts_of(&responding));
-        Survey { name: name.to_owned(), responding, failure, joined }
+        Survey { name: name.to_owned(), responding, failure, is_excused: false, joined }
     }
 
     /// Warns of a change that reaches one broker, while the others of its cluster go on as before.
@@ -80,8 +82,17 @@ impl Survey {
         if !self.joined.pass_settings_on() {
             return None;
         }
+        if let Some(placement) = self.joined.home() {
+            let mut found = parts_of(&self.responding);
+            found.retain(|parts| placement.includes(&parts.broker));
+            if are_all(placement, &found) || found.iter().all(|parts| parts.definition().is_none())
+            {
+                return None;
+            }
+        }
         let reason =
             self.failure.take_if(|failure| matches!(failure, QueueError::Silent { .. }))?;
+        self.is_excused = true;
         Some(format!("a broker gets this change when it is back: {reason}"))
     }
 
@@ -90,10 +101,10 @@ impl Survey {
     /// # Errors
     /// One is silent, or has a plain topic or group of the name.
     pub(super) fn holders(self) -> Result<Vec<Holder>, QueueError> {
-        let Self { name, mut responding, mut failure, joined } = self;
+        let Self { name, mut responding, mut failure, is_excused, joined } = self;
         if let Some(placement) = joined.home() {
             responding.retain(|holder| placement.includes(&holder.parts.broker));
-            if are_all(placement, &parts_of(&responding)) {
+            if is_excused || are_all(placement, &parts_of(&responding)) {
                 failure = None;
             } else if failure.is_none() {
                 let home = placement.describe().unwrap_or_default();

@@ -8,6 +8,8 @@ mod syntax;
 
 use std::path::PathBuf;
 
+use waybill_protocol::internal::logs::is_log_id;
+
 pub use self::keys::{BrokerConfig, FlushDiskType, TlsServerMode};
 use self::keys::{LOG_BYTES_MAX, MESSAGE_BYTES_MAX};
 pub use self::postgres::{PostgresHost, PostgresUrl, SslMode};
@@ -178,6 +180,10 @@ impl Validate for BrokerConfig {
         {
             let reason = "needs brokerCredentialsPath, because authenticationEnabled is set";
             return Err(Invalid::new("clusterBrokers", reason));
+        }
+        if let Some(id) = self.accepted_log_losses.iter().find(|id| !is_log_id(id)) {
+            let reason = format!("has {id:?}; use the 16 characters that the broker's error names");
+            return Err(Invalid::new("acceptedLogLosses", reason));
         }
         self.check_objects()?;
         self.check_tls()

@@ -274,7 +274,7 @@ impl Parts {
     pub fn pass_settings_on(&self) -> bool {
         self.has_peers
             && self.settings_version.is_some()
-            && self.home().is_none()
+            && self.home().and_then(Placement::only_broker).is_none()
             && self.topic.is_some()
             && self.group.is_some()
     }
