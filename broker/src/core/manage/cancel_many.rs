@@ -2,6 +2,8 @@
 //!
 //! Delayed messages come first, so that one that becomes due meanwhile is found in its queue.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::job::JobState;
@@ -24,6 +26,11 @@ use crate::limits;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::rows::undue;
+
+/// The times that a page waits for jobs that are on their way to another broker.
+const SHIPMENT_WAITS: u32 = 30;
+/// All waits together stay below a sidecar's timeout.
+const SHIPMENT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A delayed message and its payload.
 pub(super) type DelayedJob = (ParkedMessage, Bytes);
@@ -66,8 +73,9 @@ impl Manager {
         if !selection.dry_run && page.jobs > 0 {
             self.state.store.admit(Admit::State)?;
             let of = self.state.open_group_topic(&group_info, &topic_info)?;
-            page.delayed = self.cancel_delayed(&of, &delayed).await? as u64;
-            let ended = self.settle.end_jobs(&of, &queued, ForcedEnd::Cancel).await?;
+            page.delayed = after_shipments(|| self.cancel_delayed(&of, &delayed)).await? as u64;
+            let ended =
+                after_shipments(|| self.settle.end_jobs(&of, &queued, ForcedEnd::Cancel)).await?;
             page.jobs = page.delayed + ended as u64;
             tracing::info!(group, topic, jobs = page.jobs, "selected jobs were cancelled");
         }
@@ -155,6 +163,22 @@ impl Manager {
         *bytes += payload.as_ref().map_or(0, Bytes::len);
         Ok(payload.filter(|payload| conditions.matches(payload)))
     }
+}
+
+/// Repeats the cancellation of one page until each of its jobs has either left or stayed.
+///
+/// A transfer takes the oldest jobs, as the walk does, so a new walk would meet its next shipment.
+async fn after_shipments<F>(cancel: impl Fn() -> F) -> Result<usize, BrokerError>
+where
+    F: Future<Output = Result<usize, BrokerError>>,
+{
+    for _wait in 0..SHIPMENT_WAITS {
+        match cancel().await {
+            Err(BrokerError::Busy(_)) => tokio::time::sleep(SHIPMENT_PAUSE).await,
+            result => return result,
+        }
+    }
+    cancel().await
 }
 
 pub(super) fn moving() -> BrokerError {

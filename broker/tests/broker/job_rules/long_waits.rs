@@ -150,6 +150,31 @@ async fn a_cancel_is_refused_while_it_would_miss_the_copy() {
 }
 
 #[tokio::test]
+async fn a_cancel_of_many_jobs_waits_for_a_shipment() {
+    let pair = pair(json!({})).await;
+    send(&pair.source, "a", &[]).await;
+    let mut cancel = Box::pin(async {
+        let mut selection = JobSelection::default();
+        let mut cancelled = 0;
+        loop {
+            let answer = pair.source.ok(about_t(own::CANCEL_JOBS, &[]).with_json(&selection)).await;
+            let page = answer.json::<ChangedJobs>().unwrap().selected;
+            cancelled += page.jobs;
+            selection.from = page.next;
+            if selection.from.is_none() {
+                return cancelled;
+            }
+        }
+    });
+    let start = async {
+        tokio::time::timeout(std::time::Duration::from_millis(100), &mut cancel).await.ok()
+    };
+    assert_eq!(pair.during_a_shipment(start).await, None);
+    // The shipment was never confirmed, so the job is the old broker's again.
+    assert_eq!(cancel.await, 1);
+}
+
+#[tokio::test]
 async fn a_retry_is_refused_while_it_would_miss_the_copy() {
     let pair = pair(json!({})).await;
     send(&pair.source, "a", &[]).await;
