@@ -20,9 +20,9 @@ from test_sessions import Stream
 
 REQUESTS = re.compile(r'^waybill_broker_requests_total\{request_code="(\d+)".*\} (\d+)', re.M)
 # These come with time, and not with jobs: lookups of routes and of the cluster, reports of living
-# workers, the waiting request of sessions, the exchange of placements, and the greeting that a
-# broker repeats for a peer that has started after it.
-PERIODIC = {105, 106, 200_902, 200_921, 200_942, 201_020}
+# workers, the waiting request of sessions, the exchange of placements, the greeting that a
+# broker repeats for a peer that has started after it, and the probe of a silent connection.
+PERIODIC = {34, 105, 106, 200_902, 200_921, 200_942, 201_020}
 NIGHTLY = {"cron": "0 0 1 1 *", "job": {"body": "planned"}}
 
 
