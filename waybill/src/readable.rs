@@ -1,7 +1,7 @@
 //! Makes the text of clients fit for reading (pure). The results are text, and never markup.
 
 use waybill_ops::text::{printable, printable_lines};
-use waybill_protocol::job::{JobState, JobStatus, error_line};
+use waybill_protocol::job::{JobState, JobStatus, error_line, without_ansi};
 
 /// The length of an error in a list. The job's page has the rest.
 const EXCEPTION_BYTES_MAX: usize = 280;
@@ -25,6 +25,12 @@ pub(crate) fn note_instead_of_result(job: &JobStatus) -> Option<&'static str> {
 /// Returns the output of a worker with its line breaks.
 pub(crate) fn output(text: &str) -> String {
     printable_lines(&text.replace("\r\n", "\n"))
+}
+
+/// Returns what a job wrote for a terminal: without colours, and with a line for each redrawing of
+/// a progress bar.
+pub(crate) fn log(text: &str) -> String {
+    printable_lines(&without_ansi(text).replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns an error as one line, without its stack trace.

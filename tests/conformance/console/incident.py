@@ -64,7 +64,7 @@ class Incident:
             self.succeed("videos", f"out/{number}.jpg")
         for number, tenant in enumerate(["globex", "globex", "initech"]):
             self.send("videos", "transcode", tenant, f"film-{number}", path=f"in/{number}.mov")
-            output = f"opening in/{number}.mov\nframe 1200 of 9000\n{MARKUP}\n"
+            output = f"opening in/{number}.mov\r\x1b[1;32mframe 1200\x1b[0m of 9000\n{MARKUP}\n"
             self.fail("videos", f"TimeoutError: no frame for {30 + number} s", output=output)
         self.send("videos", MARKUP, HOSTILE_TENANT, "odd", path=MARKUP)
         self.fail("videos", f"ValueError: {MARKUP}")

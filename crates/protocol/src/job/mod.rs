@@ -9,7 +9,7 @@ pub mod results;
 mod status;
 mod token;
 
-pub use errors::{ERROR_BYTES_MAX, error_line, shorten_error};
+pub use errors::{ERROR_BYTES_MAX, error_line, shorten_error, without_ansi};
 pub use record::{
     Attempt, AwaitedJoin, JobJoins, JobRecord, JoinOutline, SKIPPED, UNKNOWN, WITH_MESSAGE,
 };

@@ -43,7 +43,7 @@ pub(super) async fn render(
                         p.muted { "Some output is missing here." }
                     }
                     // A browser drops the first line break of this element.
-                    pre { "\n" (readable::output(&part.text)) }
+                    pre { "\n" (readable::log(&part.text)) }
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The attempts in a note: who had the job and when, and what ended each.
 
-use waybill_protocol::job::{Attempt, ERROR_BYTES_MAX, shorten_error};
+use waybill_protocol::job::{Attempt, ERROR_BYTES_MAX, shorten_error, without_ansi};
 
 use crate::core::ledger::Lease;
 use crate::core::state::State;
@@ -153,15 +153,4 @@ impl State {
             facts.error = facts.error.take().or(cause);
         }
     }
-}
-
-/// Removes the sequences with which programs colour their output or move the cursor.
-fn without_ansi(text: &str) -> String {
-    let mut parts = text.split("\x1b[");
-    let first = parts.next();
-    let rest = parts.map(|part| {
-        let end = part.trim_start_matches(|c| matches!(c, '0'..='?'));
-        end.strip_prefix(|c| matches!(c, '@'..='~')).unwrap_or(end)
-    });
-    first.into_iter().chain(rest).collect()
 }
