@@ -42,9 +42,10 @@ pub(crate) fn encode(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> fm
     let help = "1 while a topic refuses sends, by the limit that it has reached";
     let mut family =
         encoder.encode_descriptor("waybill_topic_full", help, None, MetricType::Gauge)?;
-    for TopicUsage { topic, refusal, .. } in topics {
-        if let Some(refusal) = refusal {
-            gauge(1).encode(family.encode_family(&ByLimit { topic, limit: refusal.label() })?)?;
+    for usage in topics {
+        if let Some(refusal) = usage.alarming_refusal() {
+            let labels = ByLimit { topic: usage.topic, limit: refusal.label() };
+            gauge(1).encode(family.encode_family(&labels)?)?;
         }
     }
     Ok(())

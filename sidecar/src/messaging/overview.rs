@@ -79,6 +79,7 @@ impl Messaging {
         let groups = BTreeSet::from_iter(summary.groups.iter().map(|group| group.group.clone()));
         summary.topics.retain(|(topic, ..)| sees_topic(topic));
         summary.refusing_topics.retain(|topic| sees_topic(topic));
+        summary.bounded_topics.retain(|topic| sees_topic(topic));
         summary.shared_client_ids.retain(|(group, _)| groups.contains(group));
         explanation.groups.retain(|group, _| groups.contains(group));
         explanation.unread.retain(|unread| sees_topic(&unread.topic));
@@ -112,6 +113,7 @@ fn hide_broker(Figures { summary, explanation, fields }: &mut Figures) {
         broker_name: all.broker_name,
         instance: all.instance,
         refusing_topics: all.refusing_topics,
+        bounded_topics: all.bounded_topics,
         shared_client_ids: all.shared_client_ids,
         topics: all.topics,
         groups: all.groups,

@@ -148,6 +148,8 @@ pub(super) fn notices(
         }
     }
     check_clients(readings, &mut notices);
+    check_bounds(readings, &mut notices);
+    check_holds(readings, &mut notices);
     for ((group, topic), rows) in subscriptions {
         let waiting = backlogs.get(group).and_then(|backlog| backlog.topics.get(topic));
         let reasons = waiting.map(Waiting::reasons).unwrap_or_default();
@@ -172,6 +174,45 @@ pub(super) fn notices(
         notices.push(notice.or_in_queue(&title, "Fix the cause, then redrive."));
     }
     notices
+}
+
+/// Reports each topic at its bound once, with the brokers on which it refuses sends.
+fn check_bounds(readings: &[Reading], notices: &mut Vec<Notice>) {
+    let mut full: BTreeMap<&String, Vec<&Summary>> = BTreeMap::new();
+    for sample in readings.iter().flat_map(|reading| &reading.sample) {
+        for topic in &sample.summary.bounded_topics {
+            full.entry(topic).or_default().push(&sample.summary);
+        }
+    }
+    for (topic, summaries) in full {
+        let brokers = Vec::from_iter(summaries.iter().map(|summary| summary.broker_name.as_str()));
+        let title = format!("{topic} is full on {}", brokers.join(", "));
+        let reason = "It refuses sends at its bound, or the administrator's ceiling, on unfinished \
+                      jobs. Let its workers catch up, cancel jobs, or raise that limit.";
+        // The page of a job queue shows the notices of its group.
+        let mut groups = summaries.iter().flat_map(|summary| &summary.groups);
+        let group = groups.find(|row| row.group == *topic).map(|row| row.group.clone());
+        let remedy = if group.is_some() { Remedy::Group } else { Remedy::None };
+        let notice = Notice::new(Severity::Warning, title, reason);
+        notices.push(Notice { group, topic: Some(topic.clone()), remedy, ..notice });
+    }
+}
+
+/// A hold has no end of its own, so it is easily forgotten after an incident.
+fn check_holds(readings: &[Reading], notices: &mut Vec<Notice>) {
+    let mut holds: BTreeMap<&String, usize> = BTreeMap::new();
+    for sample in readings.iter().flat_map(|reading| &reading.sample) {
+        for row in sample.summary.groups.iter().filter(|row| row.held_tenants > 0) {
+            let most = holds.entry(&row.group).or_default();
+            *most = row.held_tenants.max(*most);
+        }
+    }
+    for (group, tenants) in holds {
+        let title = format!("{group} holds {}", counted(tenants as u64, "tenant"));
+        let reason = format!("To release one: waybill queue resume '{group}' --tenant TENANT");
+        let notice = Notice::new(Severity::Warning, title, reason);
+        notices.push(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice });
+    }
 }
 
 fn check_guessed_slots((group, members): (&String, &Members)) -> Option<Notice> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use waybill_protocol::internal::job_queue::held_tenants;
 use waybill_protocol::remoting::admin::TopicCounts;
 use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
 
@@ -15,6 +16,8 @@ use waybill_store::{Admit, Health, QueueKey};
 
 /// Estimated bytes allowed for the topics, and again for the groups. Both fit into one frame.
 const BYTES_MAX: usize = 6 << 20;
+/// The topics at their bound that a summary names.
+const BOUNDED_TOPICS_MAX: usize = 100;
 
 impl Inspector {
     /// Counts everything but the members of groups. Scans the rows of queues that changed.
@@ -39,11 +42,18 @@ impl Inspector {
                 Health::Fenced => Some("another broker has taken over the log".to_owned()),
             },
             refusing_topics: self.append.refusing_topics(),
+            bounded_topics: self.bounded_topics(),
             ..Summary::default()
         };
         self.summarize_topics(&mut summary);
         self.summarize_groups(expiring, &mut summary)?;
         Ok(summary)
+    }
+
+    fn bounded_topics(&self) -> Vec<String> {
+        let mut usages = self.append.topic_usage();
+        usages.retain(|usage| usage.alarming_refusal().is_some_and(|refusal| refusal.is_bound()));
+        usages.into_iter().take(BOUNDED_TOPICS_MAX).map(|usage| usage.topic).collect()
     }
 
     fn summarize_topics(&self, summary: &mut Summary) {
@@ -89,12 +99,11 @@ impl Inspector {
                 }
             }
             let dead_letters = group.dead_letters;
+            let info = self.state.catalog.group(&group.group);
+            let config = info.as_ref().map(|info| &info.config);
             summary.groups.push(GroupSummary {
-                paused: self
-                    .state
-                    .catalog
-                    .group(&group.group)
-                    .is_some_and(|info| !info.config.consume_enable),
+                paused: config.is_some_and(|config| !config.consume_enable),
+                held_tenants: config.map_or(0, |config| held_tenants(&config.attributes).count()),
                 group: group.group,
                 members: 0,
                 dead_letters,

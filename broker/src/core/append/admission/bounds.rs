@@ -3,11 +3,23 @@
 use waybill_protocol::group_settings::Setting;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
+use waybill_protocol::job::results;
 
-use super::tally::Usage;
+use super::TopicUsage;
+use super::tally::{Refusal, Usage};
 use crate::core::append::Appender;
 use crate::core::state::lite;
 use crate::rows::topic::TopicInfo;
+
+impl TopicUsage {
+    /// Returns the refusal that somebody has to act on.
+    ///
+    /// Results that no group reads all count as unfinished, and so reach any bound in time. The
+    /// broker stores further results regardless.
+    pub(crate) fn alarming_refusal(&self) -> Option<Refusal> {
+        self.refusal.filter(|refusal| !(refusal.is_bound() && self.topic.contains(results::PREFIX)))
+    }
+}
 
 impl Appender {
     #[inline]

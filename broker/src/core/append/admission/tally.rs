@@ -76,6 +76,11 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
+    /// Returns whether the limit is the topic's own, and not space that it shares.
+    pub(crate) fn is_bound(self) -> bool {
+        matches!(self, Self::Jobs | Self::Bytes)
+    }
+
     /// Returns the value of the label `limit` in metrics.
     pub(crate) fn label(self) -> &'static str {
         match self {

@@ -131,6 +131,8 @@ bodies! {
         store_problem: Option<String>,
         /// Some of the topics that refuse sends, because unfinished messages fill the log.
         refusing_topics: Vec<String>,
+        /// Some of the topics that refuse sends at their bound or at a ceiling.
+        bounded_topics: Vec<String>,
         /// Users whose clients recently signed with a wrong secret key.
         wrong_key_users: Vec<String>,
         /// The same at sidecars: the user, and the sidecar's host.
@@ -151,6 +153,8 @@ bodies! {
         group: String,
         /// Whether consumption is switched off.
         paused: bool,
+        /// The number of its held tenants.
+        held_tenants: usize,
         /// Known consumers.
         members: usize,
         /// Dead letters that have not been redriven.
