@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from caller import Caller, codes
 from harness import ports, servers
-from harness.command import WAYBILL, attempt
+from harness.command import WAYBILL, attempt, waybill
 from harness.waiting import until
 from test_homes import Homes
 from test_queues import FIRST_USE, JobQueue, command, put, repeats
@@ -53,6 +53,19 @@ def fill(queue: JobQueue) -> None:
 def settings_at(broker: Caller) -> tuple[bool, int, int | None]:
     (queue,) = command(broker, "queue list")
     return queue["paused"], queue["settings"]["retries"], queue["settings"].get("concurrencyLimit")
+
+
+def preview(console: str, query: str) -> str:
+    """Returns the address that confirms an action of the console."""
+    page = servers.fetch(console, f"/confirm?{query}")[1].decode()
+    (action,) = re.findall(r'action="(/action[^"]*)"', page)
+    return action
+
+
+def run_action(console: str, action: str) -> None:
+    servers.fetch(console, action, "")
+    until("its end", lambda: b"<h1>Running" not in servers.fetch(console, action)[1])
+    assert b'<p class="banner good">' in servers.fetch(console, action)[1]
 
 
 def test_plain_sends_pass_a_frozen_broker_and_are_stored_once(cluster: Homes) -> None:
@@ -109,11 +122,7 @@ def test_the_consoles_changes_reach_a_returning_broker(cluster: Homes, folder: P
     brokers = [word for broker in cluster.brokers for word in ("--broker", broker.address)]
 
     def confirm(query: str) -> None:
-        preview = servers.fetch(console, f"/confirm?{query}")[1].decode()
-        (action,) = re.findall(r'action="(/action[^"]*)"', preview)
-        servers.fetch(console, action, "")
-        until("its end", lambda: b"<h1>Running" not in servers.fetch(console, action)[1])
-        assert b'<p class="banner good">' in servers.fetch(console, action)[1]
+        run_action(console, preview(console, query))
 
     with servers.serving(folder / "console", "console", "--listen", console, *brokers):
         until("the first sample", lambda: b"queue=q" in servers.fetch(console, "/")[1])
@@ -122,6 +131,43 @@ def test_the_consoles_changes_reach_a_returning_broker(cluster: Homes, folder: P
             confirm("action=settings&queue=q&retries=1")
             confirm("action=settings&group=q&max-leases=4")
     until("it has all changes", lambda: settings_at(absent) == (True, 1, 4))
+
+
+def test_the_consoles_action_on_a_schedule_passes_a_dead_broker(
+    cluster: Homes, folder: Path
+) -> None:
+    JobQueue(cluster, "q")
+    absent, home, _ = sorted(cluster.brokers, key=lambda broker: broker.address)
+    console = ports.address()
+    brokers = [word for broker in cluster.brokers for word in ("--broker", broker.address)]
+    schedule = "action=schedule&queue=q&name=n&verb="
+    with servers.serving(folder / "console", "console", "--listen", console, *brokers):
+        until("the first sample", lambda: b"sampled at" in servers.fetch(console, "/")[1])
+        # The first broker to get a schedule keeps all of them.
+        yearly = ["--queue", "q", "--cron", "0 0 1 1 *", "--broker", home.address]
+        waybill("schedule", "create", "n", *yearly)
+        earlier = preview(console, f"{schedule}run")
+        with killed(absent):
+            run_action(console, earlier)
+            run_action(console, preview(console, f"{schedule}pause"))
+    assert command(home, "schedule describe n --queue q")["paused"]
+
+
+def test_the_console_creates_and_deletes_a_queue_only_on_all_brokers(
+    cluster: Homes, folder: Path
+) -> None:
+    console = ports.address()
+    brokers = [word for broker in cluster.brokers for word in ("--broker", broker.address)]
+    with servers.serving(folder / "console", "console", "--listen", console, *brokers):
+        until("the first sample", lambda: b"sampled at" in servers.fetch(console, "/")[1])
+        for name in ("kept", "deleted"):
+            run_action(console, preview(console, f"action=create-queue&queue={name}"))
+        run_action(console, preview(console, "action=delete-queue&queue=deleted"))
+        for broker in cluster.brokers:
+            assert [queue["name"] for queue in command(broker, "queue list")] == ["kept"]
+        cluster.brokers[0].server.kill()
+        for query in ("create-queue&queue=new", "delete-queue&queue=kept"):
+            assert servers.fetch(console, f"/confirm?action={query}")[0] == 503
 
 
 def test_changes_in_different_outages_merge(cluster: Homes) -> None:

@@ -137,6 +137,12 @@ impl Viewer {
         self.may(Operation::ManageQueue, name)
     }
 
+    /// Returns whether there may be any name under which the viewer can create a job queue.
+    pub(super) fn manages_some_queue(&self) -> bool {
+        self.is_administrator()
+            || self.user().is_some_and(|user| user.manages_queues() && !user.read_only)
+    }
+
     /// Returns whether the viewer may pause a group, and change at least some of its settings.
     pub(super) fn manages(&self, detail: &GroupDetail) -> bool {
         let queue = detail.config.as_ref().filter(|group| is_queue_group(&group.attributes));

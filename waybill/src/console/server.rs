@@ -151,6 +151,7 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
         "/" | "/overview" => pages::overview::show(visit),
         "/queues" => pages::queues::show(visit).await,
         "/queue" => pages::queue::show(visit).await?,
+        "/queue/new" => pages::queue::compose(visit)?,
         "/queue/edit" => pages::queue::edit(visit).await?,
         "/jobs" if !visit.get("text").is_empty() => {
             return Ok(redirect(visit, &pages::find::guess(visit).await?));

@@ -51,7 +51,8 @@ impl User {
     }
 
     /// Whether any of the user's permissions has MANAGE.
-    pub(super) fn manages_queues(&self) -> bool {
+    #[must_use]
+    pub fn manages_queues(&self) -> bool {
         self.permissions.iter().any(|permission| permission.actions.contains(&Action::Manage))
     }
 

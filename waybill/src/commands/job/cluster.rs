@@ -17,8 +17,8 @@ impl Cluster {
         Self(brokers.map(|(name, broker)| (name, Arc::new(broker))).collect())
     }
 
-    pub(crate) fn of_one(broker: &Arc<Broker>) -> Self {
-        Self(vec![(broker.address.clone(), Arc::clone(broker))])
+    pub(crate) fn of(brokers: &[Arc<Broker>]) -> Self {
+        Self(brokers.iter().map(|broker| (broker.address.clone(), Arc::clone(broker))).collect())
     }
 
     pub(crate) fn failure(&self, error: JobsError) -> Failure {

@@ -25,6 +25,14 @@ pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure
     output::print(format, &printed, |_json| format!("job queue {name} {result}{}", loss(&deletion)))
 }
 
+/// Deletes a job queue without asking or printing, and returns the report.
+pub(super) async fn apply(brokers: &QueueBrokers, name: &str) -> Result<String, Failure> {
+    let failure = |error| brokers.failure(error, name);
+    let plan = brokers.queues().plan_deletion(name).await.map_err(failure)?;
+    brokers.queues().delete(&plan).await.map_err(failure)?;
+    Ok(format!("job queue {name} deleted{}", loss(&QueueDeletion::from(&plan))))
+}
+
 async fn at_brokers(args: &DeleteArgs, format: Format) -> Result<QueueDeletion, Failure> {
     let name = &args.queue.name;
     let brokers = QueueBrokers::new(&args.queue.address);

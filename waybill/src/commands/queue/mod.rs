@@ -143,14 +143,19 @@ impl Command {
         cluster: &[Arc<Broker>],
         is_for_manager: bool,
     ) -> Result<String, Failure> {
-        let (change, queue) = self.change()?;
         let brokers = QueueBrokers::of_console(cluster, is_for_manager);
+        if let Self::Delete(args) = self {
+            return delete::apply(&brokers, &args.queue.name).await;
+        }
+        let (change, queue) = self.change()?;
         change::apply(&brokers, &queue.name, &change).await
     }
 
-    /// Returns the settings that an update states.
+    /// Returns the settings that a creation or an update states.
     pub(crate) fn new_settings(&self) -> Option<&Settings> {
-        let Self::Update(args) = self else { return None };
+        let (Self::Create(CreateArgs { change: args, .. }) | Self::Update(args)) = self else {
+            return None;
+        };
         Some(&args.settings.0)
     }
 

@@ -1,8 +1,10 @@
-//! The plans that pause, resume or change a job queue, as `waybill queue` does on a whole cluster.
+//! The plans that manage a job queue, as `waybill queue` does on a whole cluster.
 
-use waybill_admin::queues;
+use http::StatusCode;
+use waybill_admin::queues::{self, QueueError, Queues};
 use waybill_protocol::internal::job_queue::{
-    FIELDS, Field, Kind, Parts, Settings, check_managed_change, held_tenants, is_queue_group,
+    Definition, FIELDS, Field, Kind, Parts, Settings, check_managed_change, check_name,
+    held_tenants, is_queue_group,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::inspect::{Change, GroupDetail, GroupQuery};
@@ -10,6 +12,7 @@ use waybill_protocol::remoting::inspect::{Change, GroupDetail, GroupQuery};
 use super::Plan;
 use super::step::{CommandLine, Operation};
 use crate::commands::lease::table::printable;
+use crate::commands::queue::setting_rows;
 use crate::console::access::Right;
 use crate::console::job_source::JobSource;
 use crate::console::problem::Problem;
@@ -19,13 +22,18 @@ use crate::monitor::counted;
 /// The value of an option that resets its setting.
 const DEFAULT: &str = "default";
 
+/// Returns the settings that can change after a queue's creation.
+pub(in crate::console) fn editable_fields() -> impl Iterator<Item = &'static Field> {
+    FIELDS.iter().filter(|field| field.kind != Kind::Switch)
+}
+
 /// Returns the settings that can change after a queue's creation, with their values as typed.
 pub(in crate::console) fn editable_settings(
     group: &SubscriptionGroupConfig,
 ) -> Vec<(&'static Field, String)> {
     let values = Settings::of(group).to_map();
     let mut settings = Vec::new();
-    for field in FIELDS.iter().filter(|field| field.kind != Kind::Switch) {
+    for field in editable_fields() {
         let value = values.get(field.name).map(|value| field.typed(value));
         settings.push((field, value.unwrap_or_default()));
     }
@@ -53,17 +61,22 @@ pub(super) async fn is_changed_at_once(visit: &Visit, group: &str) -> Result<boo
     Ok(visit.gaps.lock().is_empty() || queue.pass_settings_on() || queue.home().is_some())
 }
 
-async fn find(visit: &Visit, name: &str) -> Result<Parts, Problem> {
+/// Returns the brokers that respond now, each with what it has under the name.
+pub(super) async fn survey(visit: &Visit, name: &str) -> Result<Answers<Parts>, Problem> {
     let request = queues::find(name).command();
-    let answers: Answers<Parts> = decode(visit.call_all(&|_| request.clone()).await?)?;
-    Ok(Parts::join(&Vec::from_iter(answers.into_iter().map(|(_, parts)| parts))))
+    decode(visit.call_all(&|_| request.clone()).await?)
 }
 
-async fn begin(
-    visit: &Visit,
-    title: String,
-    name: &str,
-) -> Result<(Plan, Answers<GroupDetail>), Problem> {
+fn join(answers: &Answers<Parts>) -> Parts {
+    Parts::join(&Vec::from_iter(answers.iter().map(|(_, parts)| parts.clone())))
+}
+
+async fn find(visit: &Visit, name: &str) -> Result<Parts, Problem> {
+    Ok(join(&survey(visit, name).await?))
+}
+
+/// Returns a plan without steps, if the viewer may manage the queue.
+fn admit(visit: &Visit, title: String, name: &str) -> Result<Plan, Problem> {
     let back = link("/queue", &[("queue", name)]);
     let mut plan = Plan { title, back, is_for_cluster: true, ..Plan::default() };
     plan.require(visit, Right::manage_queue(name))?;
@@ -71,6 +84,15 @@ async fn begin(
         // The step will not be held to the limits of a manager.
         plan.require(visit, Right::administer())?;
     }
+    Ok(plan)
+}
+
+async fn begin(
+    visit: &Visit,
+    title: String,
+    name: &str,
+) -> Result<(Plan, Answers<GroupDetail>), Problem> {
+    let plan = admit(visit, title, name)?;
     let parts = visit.ask(&GroupQuery { group: name.to_owned() }).await?;
     if configs(&parts).is_empty() {
         return Err(visit.missing("job queue", name));
@@ -164,4 +186,71 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
     plan.effects.extend(warnings.iter().map(|warning| format!("Warning: {warning}.")));
     plan.steps.push(step.making(Change::Group(Box::new(wanted))));
     Ok(plan)
+}
+
+/// Creates a queue with the settings that the request names.
+pub(super) async fn create(visit: &Visit) -> Result<Plan, Problem> {
+    let name: String = visit.required("queue")?;
+    check_name(&name).map_err(Problem::invalid)?;
+    let mut plan = admit(visit, format!("Create {name}"), &name)?;
+    let answers = survey(visit, &name).await?;
+    for (broker, parts) in &answers {
+        parts.check(&broker.address).map_err(Problem::invalid)?;
+    }
+    let found = join(&answers);
+    if found.home().is_some() || answers.iter().all(|(_, parts)| parts.definition().is_some()) {
+        return Err(Problem::invalid(format!(
+            "The job queue {name} exists already. Change it on its page."
+        )));
+    }
+    if !found.awaits_home() && !visit.gaps.lock().is_empty() {
+        return Err(Problem::unavailable("A new job queue needs all brokers."));
+    }
+    let (responding, _) =
+        answers.first().ok_or_else(|| Problem::unavailable("No broker responds."))?;
+    let is_ordered = visit.get("ordered") == "on";
+    let command = if is_ordered { "queue create --ordered" } else { "queue create" };
+    let mut line = CommandLine::new(command).operand(&name);
+    for field in editable_fields() {
+        line = line.option(field.option, visit.get(field.option));
+    }
+    let step = line.judged_by(visit, responding)?;
+    plan.effects.push(format!("{name} will take jobs at once."));
+    if let Operation::Queue(command) = &step.operation
+        && let Some(settings) = command.new_settings()
+    {
+        let wanted = Definition::new(&name, settings).map_err(Problem::invalid)?;
+        let rows = setting_rows(&wanted.group);
+        plan.effects.extend(rows.iter().map(|(label, value)| format!("{label}: {value}.")));
+        let warnings = found.ceilings.warnings(&wanted.group);
+        plan.effects.extend(warnings.iter().map(|warning| format!("Warning: {warning}.")));
+    }
+    plan.steps.push(step);
+    Ok(Plan { back: "/queues".to_owned(), ..plan })
+}
+
+pub(super) async fn delete(visit: &Visit) -> Result<Plan, Problem> {
+    let name: String = visit.required("queue")?;
+    let (mut plan, parts) = begin(visit, format!("Delete {name}"), &name).await?;
+    let source = JobSource::new(visit, &name, &name);
+    let is_for_manager = !visit.viewer.is_administrator();
+    let cluster = Queues { brokers: &source, is_cluster: true, is_for_manager };
+    let counts = match cluster.plan_deletion(&name).await {
+        Ok(deletion) => deletion.counts,
+        Err(QueueError::Silent { .. }) => {
+            return Err(Problem::unavailable("A deletion needs all brokers of the job queue."));
+        }
+        Err(error) => return Err(Problem::new(StatusCode::CONFLICT, error.to_string())),
+    };
+    let unfinished = counts.scheduled + counts.waiting + counts.running + counts.retrying;
+    plan.effects = vec![
+        format!(
+            "{}, {}, and all results and schedules will be deleted. This cannot be undone.",
+            counted(unfinished, "unfinished job"),
+            counted(counts.failed + counts.expired, "failed or expired job"),
+        ),
+        "Stop its workers and senders first, or they may create it again.".to_owned(),
+    ];
+    plan.steps.push(CommandLine::new("queue delete").operand(&name).for_cluster(visit, &parts)?);
+    Ok(Plan { destructive: true, back: "/queues".to_owned(), ..plan })
 }

@@ -1,12 +1,13 @@
 //! The plans that create, change, pause, resume, run and delete a schedule.
 
 use super::Plan;
+use super::queues::survey;
 use super::step::CommandLine;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
 use crate::console::visit::{Visit, link};
 
-pub(super) fn plan(visit: &Visit) -> Result<Plan, Problem> {
+pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let queue: String = visit.required("queue")?;
     let name: String = visit.required("name")?;
     let times = format!("at each time of {} in {}", visit.get("cron"), visit.get("timezone"));
@@ -29,6 +30,7 @@ pub(super) fn plan(visit: &Visit) -> Result<Plan, Problem> {
         title: format!("{title} the schedule {name}"),
         effects: vec![effect],
         destructive: visit.get("verb") == "delete",
+        is_for_cluster: true,
         back: link("/schedules", &[("queue", &queue)]),
         ..Plan::default()
     };
@@ -42,10 +44,13 @@ pub(super) fn plan(visit: &Visit) -> Result<Plan, Problem> {
         let body = visit.untrimmed("body").replace("\r\n", "\n");
         line = line.option_or_empty("tag", visit.get("tag")).option("body", body);
     }
-    // Any broker passes the request on to the one that has the schedules.
-    let brokers = visit.brokers();
-    let broker = brokers.iter().find(|broker| visit.known_error(broker).is_none());
-    let broker = broker.ok_or_else(|| Problem::unavailable("No broker responds."))?;
-    plan.steps.push(line.for_broker(visit, broker)?);
+    // Any broker passes the request on to the one that has the schedules. The command tries one
+    // after the other, so it would only lose time at those that are silent now.
+    let answers = survey(visit, &queue).await?;
+    let cluster = Vec::from_iter(answers.into_iter().map(|(broker, _)| broker));
+    let first = cluster.first().ok_or_else(|| Problem::unavailable("No broker responds."))?;
+    let mut step = line.judged_by(visit, first)?;
+    step.cluster = cluster;
+    plan.steps.push(step);
     Ok(plan)
 }

@@ -81,13 +81,22 @@ impl CommandLine {
     /// Parses a command for all brokers. One that has just given its part of the queue judges it,
     /// since the last sample may not know of an outage yet.
     pub(super) fn for_cluster(
-        mut self,
+        self,
         visit: &Visit,
         parts: &Answers<GroupDetail>,
     ) -> Result<Step, Problem> {
-        let cluster = visit.brokers();
         let holder = parts.iter().find(|(_, part)| part.config.is_some());
         let (responding, _) = holder.ok_or_else(|| Problem::unavailable("No broker responds."))?;
+        self.judged_by(visit, responding)
+    }
+
+    /// Parses a command for all brokers, which a broker that has just responded judges.
+    pub(super) fn judged_by(
+        mut self,
+        visit: &Visit,
+        responding: &Arc<Broker>,
+    ) -> Result<Step, Problem> {
+        let cluster = visit.brokers();
         self.arguments.extend(visit.state.monitor.cluster.tls.arguments());
         let mut step = self.parse(responding)?;
         // This option is the whole program's, so the command's own parser does not know it.
@@ -135,8 +144,8 @@ impl CommandLine {
 
 pub(super) struct Step {
     pub(super) broker: Arc<Broker>,
-    /// All brokers, if the step changes the settings of a job queue.
-    cluster: Vec<Arc<Broker>>,
+    /// The brokers of a step that concerns a whole job queue, or its schedules.
+    pub(super) cluster: Vec<Arc<Broker>>,
     /// Whether such a change must stay within the permission MANAGE.
     is_for_manager: bool,
     /// The command as a user would type it.
@@ -204,7 +213,7 @@ impl Step {
                 broker.ask(messages::recall(&args.topic, &args.handle)).await?;
                 Ok("1 message recalled".to_owned())
             }
-            Operation::Schedule(command) => command.apply(Cluster::of_one(broker)).await,
+            Operation::Schedule(command) => command.apply(Cluster::of(&self.cluster)).await,
             _other => Err(Failure::usage("the console cannot run this command")),
         }
     }

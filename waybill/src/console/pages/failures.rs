@@ -84,6 +84,9 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
                 button { "Find" }
             }
             (table(&headings, &[], html! { @for row in rows { (row) } }, empty))
+            @if failures.len() > NAMED_ROWS_MAX {
+                p.note { "Only the first " (NAMED_ROWS_MAX) " groups name functions and tenants." }
+            }
             @if has_more {
                 p.note { "These are the " (ROWS) " largest groups. A search finds others." }
             }

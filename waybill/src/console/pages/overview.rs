@@ -41,7 +41,9 @@ pub(in crate::console) fn show(visit: &Visit) -> Page {
         }
         (card("Brokers", Markup::default(), brokers(visit)))
     };
-    Page { title: "Overview".to_owned(), content, live: true, ..Page::default() }
+    // Until the first job queue, no link leads to their list.
+    let buttons = html! { @if !visit.has_queues() { (super::queue::creation_button(visit)) } };
+    Page { title: "Overview".to_owned(), buttons, content, live: true, ..Page::default() }
 }
 
 pub(super) fn brokers(visit: &Visit) -> Markup {

@@ -1,9 +1,10 @@
 //! One job queue: its jobs, workers and settings.
 
+use futures::future::join_all;
 use maud::{Markup, html};
 use waybill_admin::jobs::Counted;
 use waybill_admin::queues;
-use waybill_protocol::internal::job_queue::{PULL_WARNING, is_queue_group};
+use waybill_protocol::internal::job_queue::{Field, PULL_WARNING, Parts, is_queue_group};
 use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
@@ -13,13 +14,13 @@ use super::job::{capitalized, label};
 use crate::commands::group::WorkLimit;
 use crate::commands::queue::setting_rows;
 use crate::console::access::Right;
-use crate::console::actions::queues::editable_settings;
+use crate::console::actions::queues::{editable_fields, editable_settings};
 use crate::console::job_search::JobSearch;
 use crate::console::layout::Page;
 use crate::console::plot::tile;
 use crate::console::problem::Problem;
 use crate::console::visit::{Visit, link};
-use crate::console::widgets::{card, client_link, field, hidden, notices, table};
+use crate::console::widgets::{button, card, choice, client_link, field, hidden, notices, table};
 use crate::monitor::{Metric, Remedy, Subject, counted, exact};
 
 const TABS: [(&str, &str); 5] = [
@@ -41,17 +42,22 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     // A tab has the failed jobs.
     let notices =
         notices(visit, |it| it.group.as_ref() == Some(&name) && it.remedy != Remedy::DeadLetters);
-    let mut home = None;
-    if let Some((broker, _)) = view.parts.first()
-        && let Ok(parts) = broker.ask(queues::find(&name)).await
-    {
-        home = parts.placement.and_then(|placement| placement.describe());
+    let mut calls = Vec::new();
+    for (broker, _) in &view.parts {
+        calls.push(broker.ask(queues::find(&name)));
     }
+    let answers = join_all(calls).await;
+    let found = Parts::join(&Vec::from_iter(answers.into_iter().flatten()));
+    let home = found.placement.as_ref().and_then(|placement| placement.describe());
     let settings = html! {
         dl.facts {
             @if let Some(home) = &home { dt { "Home" } dd { (home) } }
             @for (label, value) in setting_rows(config) {
                 dt { (capitalized(label)) } dd { (value) }
+            }
+            @for (setting, ceiling) in &found.ceilings.0 {
+                @let label = Field::find(setting).map_or(setting.as_str(), |known| known.label);
+                dt { "Ceiling" } dd { (label) ": " (ceiling) ", which no setting lifts" }
             }
         }
     };
@@ -78,7 +84,12 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         "Job queue. Job timeout: " (WorkLimit::of(config).with_members(&view.members).duration())
         (view.paused_badge())
     };
-    let buttons = view.pause_buttons(visit);
+    let buttons = html! {
+        (view.pause_buttons(visit))
+        @if visit.viewer.manages_queue(&name) {
+            (button("Delete", "/confirm", &[("action", "delete-queue"), ("queue", &name)]))
+        }
+    };
     Ok(Page { title: name, subtitle, buttons, content, live: true })
 }
 
@@ -100,12 +111,7 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
     let form = html! {
         form #settings .fields.grid action="/confirm" {
             (hidden("action", "settings")) (hidden("queue", &name))
-            @for (setting, value) in &settings {
-                div {
-                    (field(&capitalized(setting.label), setting.option, value, "default"))
-                    small { (setting.meaning) }
-                }
-            }
+            @for (setting, value) in &settings { (setting_field(setting, value)) }
             div.buttons {
                 button.primary { "Preview" }
                 a.button.back href=(link("/queue", &[("queue", &name)])) { "Back" }
@@ -114,6 +120,49 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
     };
     let content = card("Settings", html! { "An empty field stands for the default" }, form);
     Ok(Page { title: format!("Change {name}"), content, ..Page::default() })
+}
+
+fn setting_field(setting: &Field, value: &str) -> Markup {
+    html! {
+        div {
+            (field(&capitalized(setting.label), setting.option, value, "default"))
+            small { (setting.meaning) }
+        }
+    }
+}
+
+/// Renders the way to the form of a new queue, for those who may have a use for it.
+pub(super) fn creation_button(visit: &Visit) -> Markup {
+    html! {
+        @if visit.viewer.manages_some_queue() { (button("New job queue", "/queue/new", &[])) }
+    }
+}
+
+/// Shows the form of a new queue.
+pub(in crate::console) fn compose(visit: &Visit) -> Result<Page, Problem> {
+    if !visit.viewer.manages_some_queue() {
+        return Err(Problem::forbidden("This needs MANAGE, or a super user."));
+    }
+    let form = html! {
+        form #settings .fields.grid action="/confirm" {
+            (hidden("action", "create-queue"))
+            div {
+                (field("Name", "queue", "", "videos"))
+                small { "With its namespace, if it has one: shop%videos" }
+            }
+            div {
+                (choice("Ordered", "ordered", "", &[("", "no"), ("on", "yes")]))
+                small { "Jobs with one order key run in order; this cannot change later" }
+            }
+            @for setting in editable_fields() { (setting_field(setting, "")) }
+            div.buttons {
+                button.primary { "Preview" }
+                a.button.back href="/queues" { "Back" }
+            }
+        }
+    };
+    let content = card("Settings", html! { "An empty field stands for the default" }, form);
+    Ok(Page { title: "New job queue".to_owned(), content, ..Page::default() })
 }
 
 /// Renders the links between the pages of one queue.

@@ -56,7 +56,8 @@ pub(in crate::console) async fn show(visit: &Visit) -> Page {
             (card("Brokers", Markup::default(), super::overview::brokers(visit)))
         }
     };
-    Page { title: "Job queues".to_owned(), content, live: true, ..Page::default() }
+    let buttons = super::queue::creation_button(visit);
+    Page { title: "Job queues".to_owned(), buttons, content, live: true, ..Page::default() }
 }
 
 fn row(visit: &Visit, name: &str, counted: Option<&Counted>) -> Markup {

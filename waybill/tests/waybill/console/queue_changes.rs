@@ -70,3 +70,57 @@ fn a_manager_changes_its_own_queue_within_its_limits() {
         ann.get(&format!("/confirm?action={action}")).status(403);
     }
 }
+
+#[test]
+fn a_manager_creates_and_deletes_its_own_queues() {
+    let shop = studio();
+    let users = "users: [{accessKey: bob, secretKey: s}, {accessKey: ann, secretKey: s, \
+        permissions: [{topic: 'red%*', actions: [SUB, MANAGE]}, {group: 'red%*'}, \
+        {topic: videos, actions: [SUB]}]}]";
+    let file = shop.dir.file("users.yaml", users);
+    let (_console, browser) =
+        Console::start(&["--broker", &shop.waybill.broker, "--users-file", file.to_str().unwrap()]);
+    browser.signed_in("bob:s").get("/").status(200).lacks("/queue/new");
+    browser.signed_in("bob:s").get("/queue/new").status(403);
+    let ann = browser.signed_in("ann:s");
+    ann.get(&ann.get("/").link("/queue/new")).has(&["create-queue", "name=\"retries\""]);
+    let create = |query: &str| ann.get(&format!("/confirm?action=create-queue&queue={query}"));
+    create("mails").status(403);
+    create("red%25a+b").status(400);
+    create("red%25mails&retries=many").status(400);
+    let preview = create("red%25mails&ordered=on&retries=2&rate-limit=");
+    ann.confirm(&preview.has(&["queue create red%mails --ordered --retries 2 --cluster"]));
+    let settings = &shop.admin("queue describe red%mails")["settings"];
+    assert_eq!((&settings["retries"], &settings["ordered"]), (&2.into(), &true.into()));
+    create("red%25mails").status(400).has(&["exists already"]);
+
+    shop.client("job send --queue red%mails --body x --message-group a");
+    let page = ann.wait_for("/queue?queue=red%25mails", "action=delete-queue");
+    ann.confirm(&ann.get(&page.link("action=delete-queue")).has(&["1 unfinished job,"]));
+    assert_eq!(shop.admin("queue list").as_array().map(Vec::len), Some(1));
+    ann.get("/confirm?action=delete-queue&queue=red%25mails").status(404);
+    ann.get("/confirm?action=delete-queue&queue=videos").status(403);
+    // A plain topic is no job queue, even for an administrator.
+    shop.browser.get("/confirm?action=create-queue&queue=orders").status(400);
+    shop.browser.get("/confirm?action=delete-queue&queue=billing").status(404);
+}
+
+#[test]
+fn a_full_queue_and_a_held_tenant_need_attention() {
+    let dir = Dir::new();
+    let config = dir.file("broker.yaml", "topicUnfinishedCeiling: 1\n");
+    let shop = Shop::with(dir, &["--broker-config", config.to_str().unwrap()]);
+    // One result reaches the ceiling too, which is no trouble.
+    shop.client("job send --queue red%mails --body x --id a");
+    shop.admin("job cancel --queue red%mails --id a");
+    shop.admin("queue create videos --max-unfinished 10");
+    shop.admin("queue pause videos --tenant acme");
+    shop.client("job send --queue videos --body x --tenant acme");
+    let titles = ["videos is full on ", "videos holds 1 tenant"];
+    let page = shop.browser.wait_for("/queue?queue=videos", titles[0]);
+    page.has(&titles).has(&["unfinished jobs at most: 1, which no setting lifts"]);
+    let notices = shop.client("top")["attention"].to_string();
+    assert!(titles.iter().all(|title| notices.contains(title)), "{notices}");
+    assert!(!notices.contains("%RESULT%mails is full"), "{notices}");
+    assert!(!shop.waybill.get("/metrics").contains("%RESULT%mails\",limit="));
+}

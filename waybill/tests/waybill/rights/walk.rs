@@ -253,6 +253,8 @@ const ACTIONS: &[(&str, &str, &str)] = &[
     ("settings", "queue=t&retries=1", NEEDS_ADMIN),
     ("hold", "queue=t&tenant=acme", NEEDS_ADMIN),
     ("unhold", "queue=t&tenant=acme", NEEDS_ADMIN),
+    ("create-queue", "queue=new", NEEDS_ADMIN),
+    ("delete-queue", "queue=t", NEEDS_ADMIN),
     ("create", "topic=new", NEEDS_ADMIN),
     ("change", "topic=t", NEEDS_ADMIN),
     ("delete", "topic=t", NEEDS_ADMIN),
