@@ -39,7 +39,8 @@ pub(super) struct Conditions {
     /// Only the jobs that have failed for this cause, as `job list --by cause` names it
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     cause: Option<String>,
-    /// Only the jobs that have ended, or else arrived, at or after this time: 2h, or a date
+    /// Only the jobs that have ended, or else arrived, at or after this time: 2h, or one such
+    /// as 2026-11-30T16:00:00Z
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     since: Option<i64>,
     /// Only the jobs that have ended, or else arrived, before this time

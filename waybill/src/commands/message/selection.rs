@@ -62,7 +62,8 @@ pub(super) struct Selection {
     /// All jobs that have failed for this cause, as `job list --by cause` names it
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     cause: Option<String>,
-    /// All jobs that have ended, or else arrived, at or after this time: 2h, or a date
+    /// All jobs that have ended, or else arrived, at or after this time: 2h, or one such
+    /// as 2026-11-30T16:00:00Z
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     since: Option<i64>,
     /// All jobs that have ended, or else arrived, before this time
