@@ -210,7 +210,8 @@ def test_a_released_command_keeps_its_queue_beside_a_namespace(peers: Peers) -> 
     shell.text("job send --queue new --body x")
     misnamed = Shell(endpoint=peers.sidecar.address, namespace="my.shop")
     misnamed.fails("job send --queue old --body x", 0, "outside the namespace")
-    misnamed.fails("job send --queue new --body x", 2, "WAYBILL_NAMESPACE is invalid")
+    misnamed.fails("queue describe new", 2, "WAYBILL_NAMESPACE is invalid")
+    shell.fails("job send --queue first --body x", 1, "the job queue first does not exist")
     waiting = {queue["name"]: queue["counts"]["waiting"] for queue in direct.json("queue list")}
     assert waiting == {"old": 2, "shop%old": 0, "shop%new": 1}
 

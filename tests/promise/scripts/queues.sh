@@ -49,3 +49,9 @@ command waybill job send --queue videos --body world --wait --timeout 1m
 waybill queue delete videos --dry-run
 waybill queue delete videos --yes
 waybill queue describe videos
+waybill queue create shop%live
+WAYBILL_NAMESPACE=shop waybill queue delete live
+WAYBILL_NAMESPACE=shop waybill queue create live
+WAYBILL_NAMESPACE=shop waybill job send --queue live --body x
+waybill job list --queue live
+waybill job list --queue shop%live

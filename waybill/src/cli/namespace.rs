@@ -9,7 +9,7 @@ use waybill_protocol::names::{NAMESPACE_SEPARATOR, validate_namespace};
 
 use super::Arguments;
 use crate::endpoint::Endpoint;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::{output, profile};
 
 /// Does nothing for a full name. The profile must have been selected.
@@ -22,7 +22,7 @@ pub(crate) async fn apply(arguments: &mut Arguments) -> Result<(), Failure> {
         return Ok(());
     }
     let full_name = format!("{namespace}{NAMESPACE_SEPARATOR}{name}");
-    if Endpoint::chosen().is_none() && keeps_released_meaning(&name, &full_name).await {
+    if keeps_released_meaning(&arguments.matches, &name, &full_name).await {
         let text = format!(
             "warning: this acts on {name} outside the namespace {namespace}; write {full_name} \
              for the job queue inside it"
@@ -45,13 +45,23 @@ pub(crate) async fn apply(arguments: &mut Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Released commands ignored the variable, so a script may mean a queue outside the namespace.
-async fn keeps_released_meaning(name: &str, full_name: &str) -> bool {
+/// Released commands ignored the variable, so a script may mean a queue outside the namespace,
+/// even one that it has yet to create.
+async fn keeps_released_meaning(matches: &ArgMatches, name: &str, full_name: &str) -> bool {
+    // No released command has managed a queue this way.
+    if Endpoint::chosen().is_some() {
+        return false;
+    }
+    let verb = matches.subcommand_matches("queue").and_then(ArgMatches::subcommand_name);
+    if matches!(verb, Some("create" | "delete")) {
+        return true;
+    }
     let endpoint = Endpoint(profile::sidecar());
-    match endpoint.has_topic(name).await {
-        Ok(exists) => exists,
+    match endpoint.find_topic(name).await {
+        Ok(_found) => true,
+        Err(failure) if failure.is(&Cause::Forbidden) => false,
         // An outage hides only the queues that no responding broker has.
-        Err(_unknown) => endpoint.has_topic(full_name).await != Ok(true),
+        Err(_absent) => endpoint.find_topic(full_name).await.is_err(),
     }
 }
 

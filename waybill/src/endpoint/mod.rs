@@ -116,13 +116,9 @@ impl Endpoint<'_> {
         }
     }
 
-    /// Returns whether a topic exists, and the user may see it.
-    pub(crate) async fn has_topic(self, name: &str) -> Result<bool, Failure> {
-        match self.get::<FoundTopic>(&format!("topics/{}", segment(name))).await {
-            Ok(_found) => Ok(true),
-            Err(failure) if failure.is_absence() || failure.is(&Cause::Forbidden) => Ok(false),
-            Err(failure) => Err(failure),
-        }
+    /// Fails unless a topic exists, and the user may see it.
+    pub(crate) async fn find_topic(self, name: &str) -> Result<FoundTopic, Failure> {
+        self.get(&format!("topics/{}", segment(name))).await
     }
 }
 
