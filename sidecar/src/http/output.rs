@@ -56,7 +56,7 @@ async fn write_list(call: &Call<'_>) -> Reply {
             result.error = Some(failure.into_detail());
         }
     }
-    Ok(json(&LeaseAnswers { results }))
+    Ok(json(&LeaseAnswers { results, ..LeaseAnswers::default() }))
 }
 
 /// Returns the failures, each with the index of its entry.
