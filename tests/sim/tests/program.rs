@@ -178,6 +178,7 @@ fn is_caught_by(
 }
 
 #[test]
+#[ignore = "takes minutes; the stage sim-bugs runs it"]
 fn every_known_bug_is_caught_in_time() {
     let mut missed = CAUGHT_WITHIN.to_vec();
     missed.retain(|&(bug, within, first)| !is_caught(&[], bug, "BROKEN", first, within));
@@ -185,6 +186,7 @@ fn every_known_bug_is_caught_in_time() {
 }
 
 #[test]
+#[ignore = "takes minutes; the stage sim-bugs runs it"]
 fn every_broken_promise_is_named_within_300_seeds() {
     let mut missed = BROKEN_PROMISES.to_vec();
     missed.retain(|&(bug, promise, first)| {
@@ -194,6 +196,7 @@ fn every_broken_promise_is_named_within_300_seeds() {
 }
 
 #[test]
+#[ignore = "takes minutes; the stage sim-bugs runs it"]
 fn brokers_that_decide_alone_break_limits_priorities_and_fairness() {
     for (first, promise) in
         [(2_851, "Limits"), (32_783, "Limits"), (92_252, "Priorities"), (14_719, "Fairness")]

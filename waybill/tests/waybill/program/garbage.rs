@@ -304,6 +304,7 @@ fn good_client(waybill: &Standalone, stop: &AtomicBool) -> usize {
 }
 
 #[test]
+#[ignore = "takes a minute; the stage garbage runs it"]
 fn garbage_harms_only_its_sender() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &["--no-auto-create"]);
