@@ -41,9 +41,14 @@ class Report(unittest.TestCase):
         self.add("start", Row("start: x", "ms", [400], None, Bar(500)))
         self.add("send", Row("send: y", "", [6], [2]))
         self.assertEqual(self.add("start", Row("start: x", "ms", [600], None, Bar(500))), [])
-        self.assertIn("| start: x, ms | 600 | ≤ 500 ms | **no** |", self.page())
+        self.assertIn("| start: x, ms | 600 |", self.page())
         self.assertIn("| send: y | 6.00 | 2.00 | 3.00 × |", self.page())
         self.assertNotIn("400", self.page())
+
+    def test_the_page_has_no_bars(self):
+        self.add("start", Row("start: x", "ms", [600], None, Bar(500)))
+        table = "| measured | Waybill |\n|---|---|\n| start: x, ms | 600 |\n"
+        self.assertIn(table, self.page())
 
     def test_stages_of_another_origin_are_dropped_and_named(self):
         for changed in ("sources", "build", "machine"):

@@ -208,4 +208,4 @@ def short(setting: Setting) -> Iterator[Row]:
     yield figure(name, "messages/s", best["auto"], best["unlimited"], bar).without("ours")
 
 
-PARTS = {part.__name__: part for part in (sharing, busy, urgent, full, short)}
+PARTS = {"jobs": sharing, "busy": busy, "urgent": urgent, "full": full, "short": short}

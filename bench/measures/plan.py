@@ -60,7 +60,7 @@ class Site:
 
 
 def long_jobs(site: Site) -> Stage:
-    """The part `sharing` of bench/jobs, with the Python client."""
+    """The part `jobs` of bench/jobs, with the Python client."""
     return [*jobs.sharing(jobs.Setting(site.effort.jobs, site.flush, ["python"], True))], {}
 
 

@@ -7,6 +7,8 @@ from report.figures import GUIDED, GUIDED_BUILD, Figures
 from report.subjects import HEADLINES, SUBJECTS
 from rig.rows import COLUMNS, Row, number, table
 
+# The other columns have our own targets, which mean nothing to a user.
+PAGE_COLUMNS = COLUMNS[: COLUMNS.index("bar")]
 PLAIN_HEAD = f"""# Benchmark results
 
 [`bench/run`](README.md#compare-with-other-servers) generates this page; do not edit it.
@@ -30,8 +32,8 @@ def paragraph(text: str) -> str:
 def rows_table(rows: list[Row]) -> str:
     """Returns a table without the columns that are empty."""
     cells = [row.cells() for row in rows]
-    used = [at for at in range(len(COLUMNS)) if any(line[at] for line in cells)]
-    columns, *lines = ([line[at] for at in used] for line in (COLUMNS, *cells))
+    used = [at for at in range(len(PAGE_COLUMNS)) if any(line[at] for line in cells)]
+    columns, *lines = ([line[at] for at in used] for line in (PAGE_COLUMNS, *cells))
     return "\n".join(table(columns, lines))
 
 
@@ -49,7 +51,7 @@ def headlines(figures: Figures) -> str:
             sides = (row.ours, row.theirs, row.ratios())
             ours, theirs, ratio = (number(statistics.median(values)) for values in sides)
             lines.append([title, ours, f"{other} {theirs}", f"{ratio} ×"])
-    return "\n".join(table(COLUMNS[:4], lines)) if lines else ""
+    return "\n".join(table(PAGE_COLUMNS, lines)) if lines else ""
 
 
 def render(figures: Figures) -> str:

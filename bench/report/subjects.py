@@ -65,7 +65,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
     },
     "Long jobs": {
         "jobs": f"""In `jobs`, a default push consumer with 20 threads begins a backlog, and three
-            more join after half a job. The bar is 1.25 times the ideal, in which no thread waits.
+            more join after half a job. In the ideal, no thread waits.
             {PULLERS}""",
         "apache-jobs": "In `apache-jobs`, the same clients and jobs meet Apache.",
         "drill": "The table of `drill` is in [the comparison](../docs/comparison.md).",
