@@ -5,7 +5,7 @@
 //! alone the jobs of the workers that were away with it, while those may still be reconnecting.
 //! That wait binds no other worker, and moves no deadline.
 //!
-//! A test compares the diagram in `ARCHITECTURE.md` with [`Contact::after`].
+//! A test compares the diagram in `docs/internals.md` with [`Contact::after`].
 
 use super::kind::{DAY_MS, RECONNECT_PAUSE_MAX_MS, RESUME_MS, WorkerKind};
 

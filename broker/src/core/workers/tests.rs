@@ -340,5 +340,5 @@ fn the_architecture_has_the_diagram_of_contact() {
         }
     }
     let diagram = format!("```mermaid\nstateDiagram-v2\n{}```", String::from_iter(lines));
-    assert!(page("ARCHITECTURE.md").contains(&diagram), "ARCHITECTURE.md needs:\n{diagram}");
+    assert!(page("docs/internals.md").contains(&diagram), "docs/internals.md needs:\n{diagram}");
 }

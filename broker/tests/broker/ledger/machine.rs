@@ -269,6 +269,7 @@ fn the_diagram_in_the_architecture_has_every_transition_and_no_other() {
         format!("  {from} --> {to}: {}\n", Vec::from_iter(events).join(", "))
     });
     let diagram = format!("```mermaid\nstateDiagram-v2\n{}```", lines.collect::<String>());
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../ARCHITECTURE.md"));
-    assert!(page.unwrap().contains(&diagram), "ARCHITECTURE.md needs this diagram:\n{diagram}");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    assert!(page.contains(&diagram), "docs/internals.md needs this diagram:\n{diagram}");
 }

@@ -1,6 +1,6 @@
 //! The state machine of a lease, and the attempts and deaths that follow from its states.
 //!
-//! A test compares the diagram in `ARCHITECTURE.md` with [`Lease::step`].
+//! A test compares the diagram in `docs/internals.md` with [`Lease::step`].
 //!
 //! A message is *lethal* once a holder has died with no other lease. From then on all its deaths,
 //! also the earlier ones, count as attempts.
