@@ -113,7 +113,6 @@ fn text(reason: &Blocked, sentence: &str, remedy: &str, until: &str) -> String {
 mod tests {
     use super::*;
 
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md");
     const HEADING: &str = "| Reason | The job waits because | Remedy | Another worker helps |\n";
 
     #[test]
@@ -140,21 +139,36 @@ mod tests {
 
     #[test]
     fn generated_docs_list_the_reasons() {
-        let page = std::fs::read_to_string(PAGE).expect("the page");
+        let mut for_queues = String::new();
+        let mut for_groups = String::new();
+        for row in Blocked::ROWS {
+            let sentence = row.queue_sentence.unwrap_or(row.sentence);
+            let sentence = sentence.replace("TENANT", "its tenant");
+            let remedy = row.queue_remedy.unwrap_or(row.remedy).replace("GROUP", "QUEUE");
+            for_queues += &table_row(row.label, &sentence, &remedy, row.needs_worker);
+            for_groups += &table_row(row.label, row.sentence, row.remedy, row.needs_worker);
+        }
+        expect_table("docs/troubleshooting.md", &for_queues);
+        expect_table("docs/troubleshooting-rocketmq.md", &for_groups);
+    }
+
+    fn table_row(label: &str, sentence: &str, remedy: &str, needs_worker: bool) -> String {
+        let words: Vec<_> = sentence.split(['{', '}']).step_by(2).collect();
+        let helps = if needs_worker { "yes" } else { "no" };
+        format!("| `{label}` | {} | {remedy} | {helps} |\n", words.join("N"))
+    }
+
+    /// Compares a page's table of reasons with these rows, or writes them for `make docs`.
+    fn expect_table(name: &str, rows: &str) {
+        let path = format!("{}/../{name}", env!("CARGO_MANIFEST_DIR"));
+        let page = std::fs::read_to_string(&path).expect("the page");
         let (before, rest) = page.split_once(HEADING).expect("the table");
         let (_table, after) = rest.split_once("\n\n").expect("the end of the table");
-        let mut table = format!("{HEADING}|---|---|---|---|\n");
-        for row in Blocked::ROWS {
-            let words: Vec<_> = row.sentence.split(['{', '}']).step_by(2).collect();
-            let helps = if row.needs_worker { "yes" } else { "no" };
-            table +=
-                &format!("| `{}` | {} | {} | {helps} |\n", row.label, words.join("N"), row.remedy);
-        }
-        let wanted = format!("{before}{table}\n{after}");
+        let wanted = format!("{before}{HEADING}|---|---|---|---|\n{rows}\n{after}");
         if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
-            std::fs::write(PAGE, wanted).expect("the page is written");
+            std::fs::write(&path, wanted).expect("the page is written");
         } else {
-            assert!(page == wanted, "docs/troubleshooting.md is out of date: run `make docs`");
+            assert!(page == wanted, "{name} is out of date: run `make docs`");
         }
     }
 }
