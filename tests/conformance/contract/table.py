@@ -1,4 +1,4 @@
-"""The contract. docs/workers.md has the same table, and the reason for each exception."""
+"""The contract. The manual has the same tables, and the reason for each exception."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -79,8 +79,12 @@ LIBRARY_ROWS = (
 
 
 def tables():
-    yield markdown(ROWS, {kind.column: kind for kind in KINDS})
-    yield markdown(LIBRARY_ROWS, {"Library": Python, "With child processes": PythonProcesses})
+    """Yields each table with the page that shows it."""
+    columns = {kind.column: kind for kind in KINDS if kind.column != Push.column}
+    yield "docs/workers.md", markdown(ROWS, columns)
+    libraries = {"Library": Python, "With child processes": PythonProcesses}
+    yield "docs/workers.md", markdown(LIBRARY_ROWS, libraries)
+    yield "docs/push-consumers.md", markdown(ROWS, {Push.column: Push})
 
 
 def markdown(rows, columns):

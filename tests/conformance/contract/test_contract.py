@@ -68,6 +68,5 @@ def test_cell(seen, name):
 
 
 def test_the_manual_has_the_table():
-    page = (ROOT / "docs/workers.md").read_text()
-    for text in table.tables():
-        assert f"\n\n{text}\n" in page, f"docs/workers.md needs:\n{text}"
+    for page, text in table.tables():
+        assert f"\n\n{text}\n" in (ROOT / page).read_text(), f"{page} needs:\n{text}"

@@ -123,7 +123,7 @@ def test_the_chain_of_the_manual_has_one_trace_and_keeps_a_failure(cluster):
     sender = json.loads(run(*TRACED, WAYBILL, *send.split(), *at, env=env))["context"]
     work = "work --topic encoders --group encoders --max-jobs 1"
     first = run(WAYBILL, *work.split(), *at, "--", *TRACED, env=env)
-    manual = (ROOT / "docs" / "jobs.md").read_text().replace("\\\n", "")
+    manual = (ROOT / "docs" / "plain-topics.md").read_text().replace("\\\n", "")
     recipe = re.search("waybill work (--topic %RESULT%.*)", manual)[1]
     words = [it.replace("./publish.sh", shlex.join(TRACED)) for it in shlex.split(recipe)]
     second = run(WAYBILL, "work", "--max-jobs=2", *at, *words, env=env)

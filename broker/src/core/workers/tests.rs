@@ -287,7 +287,7 @@ fn page(name: &str) -> String {
 #[test]
 fn the_manual_has_the_times_of_each_kind() {
     use WorkerKind::*;
-    let manual = page("docs/failures.md");
+    let manual = page("docs/failures.md") + &page("docs/consumer-failures.md");
     let words = |ms: i64| match ms {
         DAY_MS => "a day".to_owned(),
         240_000 => "four minutes".to_owned(),
