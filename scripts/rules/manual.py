@@ -1,4 +1,4 @@
-"""Checks of the manual: its contents, its links, the guide's form, and README's translation."""
+"""Checks of the manual: its contents, its links, its words, the guide's form and the translation."""
 
 import re
 from collections import Counter
@@ -16,6 +16,11 @@ MENTION = re.compile(r"(?<![\w/])docs/(?:guide/)?[\w-]+\.md(?:#[\w-]+)?")
 CONTENTS = "docs/README.md"
 TRANSLATION = "README.zh-CN.md"
 JARGON = re.compile(r"\b(?:topics?|groups?|consumers?|pop(?:s|ped|ping)?|vouch\w*)\b", re.I)
+# Behind the guide, these parts of the contents are for those who run jobs too.
+JOB_PARTS = ("Other workers", "The rules")
+# Their code must spell out paths, fields and permissions, which have RocketMQ's names.
+CODE = re.compile(r"^```.*?^```$|`[^`]+`", re.MULTILINE | re.DOTALL)
+JARGON_IN_CODE = re.compile(r"--(?:topics?|group)\b|\bwaybill (?:topic|group)\b")
 
 
 def contents() -> dict[str, list[tuple[str, str]]]:
@@ -108,6 +113,21 @@ def guide_faults() -> list[str]:
     return found
 
 
+def jargon_in_job_parts() -> list[str]:
+    """The pages for those who run jobs need none of RocketMQ's terms and commands."""
+    found = []
+    for part, pages in contents().items():
+        if not part.endswith(JOB_PARTS):
+            continue
+        for _, name in pages:
+            text = LINK.sub(r"\1", (ROOT / name).read_text())
+            prose = re.sub(r"\bprocess\s+group", "", CODE.sub("", text))
+            for word in JARGON.findall(prose) + JARGON_IN_CODE.findall(text):
+                found.append(f"{name}: replace {word!r}, or move it to the part on RocketMQ")
+    return found
+
+
 def problems() -> list[str]:
     """Runs all checks."""
-    return missing_sections() + unlisted_pages() + differing_commands() + guide_faults()
+    structure = missing_sections() + unlisted_pages() + differing_commands()
+    return structure + guide_faults() + jargon_in_job_parts()

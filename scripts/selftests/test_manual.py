@@ -9,9 +9,14 @@ from unittest import mock
 from rules import manual, tree
 
 TASK = "# Task\n```python\n```\n```ts\n```\nA popular [link](topics.txt).\n"
+RULE = "# Rule\nA process group gets `topic`.\n```sh\ncurl /topics/a/groups/a\n```\n"
 GOOD = {
     "README.md": "```sh\nmake run  # a demo\n```\n",
-    "docs/README.md": "| Use | [A](a.md), [Task](guide/task.md), [Start](../README.md) |\n",
+    "docs/README.md": (
+        "| Use | [A](a.md), [Task](guide/task.md), [Start](../README.md) |\n"
+        "| **4. The rules** | [Rule](rule.md) |\n"
+    ),
+    "docs/rule.md": RULE,
     "README.zh-CN.md": "```sh\nmake run    # 演示\n```\n",
     "docs/a.md": "# A\n## Why `x`?\n## A\n```sh\n# comment\n```\n[1](#why-x) [2](a.md#a-1)\n",
     "docs/guide/task.md": TASK,
@@ -45,6 +50,8 @@ class Manual(unittest.TestCase):
             ("main.rs", '"see docs/guide/gone.md"', "docs/guide/gone.md"),
             ("docs/guide/task.md", TASK + "Pass `--group`.", "'group'"),
             ("docs/guide/task.md", TASK.replace("```ts", "## Later\n```ts"), "begin with"),
+            ("docs/rule.md", RULE + "A consumer waits.", "'consumer'"),
+            ("docs/rule.md", RULE + "```sh\nwaybill work --topic a\n```\n", "'--topic'"),
         ]:
             with self.subTest(wanted):
                 [problem] = problems({name: text})
