@@ -1,4 +1,4 @@
-"""Checks of the manual: its contents, its links, its words, the guide's form and the translation."""
+"""Checks of the manual: its contents, links and words, the guide's form, and the translation."""
 
 import re
 from collections import Counter
