@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use waybill_protocol::internal::jobs::{
     HandleAnswer, HandleAnswers, HandleReport, HandleReports, IDS_MAX, JobFilter, JobPage,
@@ -27,7 +28,12 @@ use crate::{Broker, Peer};
 /// The most reports of one request, as many as one call of a sidecar has.
 const REPORTS_MAX: usize = 4_096;
 
-pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult {
+/// Drops `applying` once the reports are in effect in memory, or have failed.
+pub(super) async fn report(
+    broker: &Broker,
+    command: &Command,
+    applying: Option<oneshot::Sender<()>>,
+) -> HandlerResult {
     let HandleReports { entries } = command.json()?;
     if entries.len() > REPORTS_MAX {
         let reason =
@@ -47,7 +53,7 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
     broker.record_work(command, reports.iter().map(|it| (it.delivery, SignOfWork::Report)));
     let shift_ms = broker.core().state.date_shift();
     let answer = |effect| answer_to(effect, shift_ms);
-    let effects = apply(broker, command, &reports).await?;
+    let effects = apply(broker, command, &reports, applying).await?;
     Ok(ok_json(&HandleAnswers { entries: effects.into_iter().map(answer).collect() }))
 }
 
@@ -82,7 +88,7 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
     };
     let error = Some(String::from_utf8_lossy(&command.body).into_owned());
     let reports = [WorkerReport::new(delivery, Report { error, ..Report::default() })];
-    match apply(broker, command, &reports).await?.pop().transpose()? {
+    match apply(broker, command, &reports, None).await?.pop().transpose()? {
         None | Some(Effect::Changed { .. } | Effect::Ended | Effect::Repeat) => Ok(ok()),
         Some(effect) => Err(refused(&effect)),
     }
@@ -94,7 +100,7 @@ pub(super) async fn report_one(
     command: &Command,
     report: WorkerReport,
 ) -> HandleAnswer {
-    let effects = apply(broker, command, &[report]).await;
+    let effects = apply(broker, command, &[report], None).await;
     let effect = effects.and_then(|mut effects| effects.pop().unwrap_or(Ok(Effect::Unknown)));
     answer_to(effect, broker.core().state.date_shift())
 }
@@ -103,6 +109,7 @@ async fn apply(
     broker: &Broker,
     command: &Command,
     reports: &[WorkerReport],
+    applying: Option<oneshot::Sender<()>>,
 ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
@@ -112,7 +119,7 @@ async fn apply(
     let paced_from = (!allowed.is_zero()).then(Instant::now);
     let ends = reports.iter().filter(|it| it.report.outcome.ends_delivery());
     core.settle.end_session_jobs((group, topic), ends.map(|it| it.delivery));
-    let effects = core.settle.report(group, topic, reports, Some(&*core.inspect)).await?;
+    let effects = core.settle.report(group, topic, reports, Some(&*core.inspect), applying).await?;
     if let Some(began) = paced_from {
         Box::pin(core.settle.pace_answer(began, allowed, &effects)).await;
     }

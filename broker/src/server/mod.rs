@@ -18,6 +18,7 @@ mod listener;
 mod lite;
 mod logs;
 mod managers;
+mod next_jobs;
 mod offsets;
 mod output;
 mod ownership;
@@ -209,7 +210,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CHANGE_JOBS | CHANGE_FOUND_JOBS | CANCEL_JOBS | RETRY_JOBS => jobs::change_selected(broker, command).await,
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
         NOTE_ERROR => job_life::note_error(broker, command).await,
-        REPORT_JOBS => job_life::report(broker, command).await,
+        REPORT_JOBS => job_life::report(broker, command, None).await,
+        REPORT_AND_POP => next_jobs::report_and_pop(broker, peer, command).await,
         WRITE_OUTPUT => Box::pin(output::write(broker, command)).await,
         READ_OUTPUT => Box::pin(output::read(broker, peer, command)).await,
         JOIN_CHILDREN => joins::join(broker, command).await,

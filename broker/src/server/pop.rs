@@ -34,6 +34,7 @@ const FROM_NEWEST: i32 = 1;
 
 pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: PopMessageRequestHeader = command.header()?;
+    let follows_reports = canonical(command.code) == own::REPORT_AND_POP;
     let pop = Pop {
         group: header.consumer_group,
         topic: header.topic,
@@ -42,12 +43,13 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         max: usize::try_from(header.max_msg_nums).unwrap_or(0),
         batch_size: number(command.ext.get(POP_BATCH_SIZE)).filter(|_| command.is_from_waybill()),
         invisible_ms: header.invisible_time,
-        poll_ms: header.poll_time.min(limits::POLL_MS_MAX),
+        poll_ms: if follows_reports { 0 } else { header.poll_time.min(limits::POLL_MS_MAX) },
         born_ms: born(broker, header.born_time),
         expression_type: header.exp_type,
         expression: header.exp,
         reader: command.ext.get(READER).map(str::to_owned),
         client_id: header.client_id,
+        confirms: follows_reports && header.attempt_id.is_some(),
         attempt_id: header.attempt_id,
         subscribed_topics: command.ext.get(SUBSCRIBED_TOPICS).map(str::to_owned),
         named: command.ext.get(NAMED_BY_CLIENT) == Some("true"),
@@ -136,6 +138,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         expression: None,
         reader: None,
         client_id: command.ext.get("clientId").filter(|_| is_lite).map(str::to_owned),
+        confirms: false,
         attempt_id: None,
         subscribed_topics: None,
         named: false,

@@ -40,6 +40,7 @@ async fn receive(broker: &TestBroker) {
         slot_epoch: None,
         watcher: None,
         home_version: None,
+        confirms: false,
         batch_size: None,
         cluster: None,
         named: false,

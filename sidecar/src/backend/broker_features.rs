@@ -22,6 +22,8 @@ pub(super) enum Feature {
     MemberList,
     /// CONFIRM_DELIVERIES.
     Confirmation,
+    /// REPORT_AND_POP.
+    ReportAndPop,
     /// GET_MANAGED_USERS.
     ManagedUsers,
 }

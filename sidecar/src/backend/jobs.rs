@@ -15,9 +15,14 @@ use waybill_protocol::job::{
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
 
+use super::broker_features::Feature;
 use super::error::{BackendError, Subject, from_response, unreadable};
 use super::routes::TopicRoute;
 use super::service::MessageService;
+use super::state::pending_reports::{PendingReports, ReportRequest};
+
+/// The largest reports that go with a pop. Their answers come back in the header of its response.
+const CARRIED_BYTES_MAX: usize = 64 * 1024;
 
 /// Names a job on any broker.
 #[derive(Clone, Copy)]
@@ -69,11 +74,14 @@ pub(crate) struct RejectedReport {
 
 impl MessageService {
     /// Sends reports to their broker in one request, and returns an answer for each.
+    ///
+    /// With `pending`, that request may be the pop of the worker's next jobs.
     pub(crate) async fn report_jobs(
         &self,
         broker: &str,
         (group, topic): (&str, &str),
         batch: &HandleReports,
+        pending: Option<&PendingReports>,
     ) -> Result<Vec<Result<HandleAnswer, RejectedReport>>, BackendError> {
         let subject = Subject { topic, group, by_handle: true };
         if batch.entries.iter().any(snoozes_with_progress) {
@@ -83,7 +91,8 @@ impl MessageService {
             if let Err(error) = probe {
                 let mut others = batch.clone();
                 others.entries.retain(|entry| !snoozes_with_progress(entry));
-                let mut answers = self.send_reports(broker, subject, &others).await?.into_iter();
+                let answers = self.send_reports(broker, subject, &others, None).await?;
+                let mut answers = answers.into_iter();
                 let answer = |entry: &HandleReport| match snoozes_with_progress(entry) {
                     true => Some(Err(RejectedReport { error: error.clone(), stop: None })),
                     false => answers.next(),
@@ -91,7 +100,7 @@ impl MessageService {
                 return Ok(batch.entries.iter().filter_map(answer).collect());
             }
         }
-        self.send_reports(broker, subject, batch).await
+        self.send_reports(broker, subject, batch, pending).await
     }
 
     async fn send_reports(
@@ -99,9 +108,24 @@ impl MessageService {
         broker: &str,
         subject: Subject<'_>,
         batch: &HandleReports,
+        pending: Option<&PendingReports>,
     ) -> Result<Vec<Result<HandleAnswer, RejectedReport>>, BackendError> {
         let Subject { group, topic, .. } = subject;
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
+        if let Some(pending) = pending
+            && request.body.len() <= CARRIED_BYTES_MAX
+            && self.max_entries(broker, Feature::ReportAndPop) > 0
+        {
+            let offered = ReportRequest {
+                broker: broker.to_owned(),
+                group: group.to_owned(),
+                topic: topic.to_owned(),
+                body: request.body.clone(),
+            };
+            if let Some(answers) = Box::pin(pending.offer(offered)).await {
+                return read_report_answers(answers.as_bytes(), subject, batch);
+            }
+        }
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
         let (timeout, patience) = (self.request_timeout(), crate::limits::BODY_WAIT);
@@ -120,18 +144,7 @@ impl MessageService {
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, subject));
         }
-        let answers = HandleAnswers::from_json(&answer.body).map_err(unreadable)?.entries;
-        if answers.len() != batch.entries.len() {
-            return Err(BackendError::unanswered_entry());
-        }
-        let convert = |answer: HandleAnswer| match answer.report.code {
-            response::SUCCESS => Ok(answer),
-            code => Err(RejectedReport {
-                error: from_response(&Command::response(code, answer.report.remark), subject),
-                stop: answer.stop,
-            }),
-        };
-        Ok(answers.into_iter().map(convert).collect())
+        read_report_answers(&answer.body, subject, batch)
     }
 
     /// Asks all brokers of the topic, because an id names none.
@@ -232,6 +245,25 @@ impl MessageService {
             _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),
         }
     }
+}
+
+fn read_report_answers(
+    body: &[u8],
+    subject: Subject<'_>,
+    batch: &HandleReports,
+) -> Result<Vec<Result<HandleAnswer, RejectedReport>>, BackendError> {
+    let answers = HandleAnswers::from_json(body).map_err(unreadable)?.entries;
+    if answers.len() != batch.entries.len() {
+        return Err(BackendError::unanswered_entry());
+    }
+    let convert = |answer: HandleAnswer| match answer.report.code {
+        response::SUCCESS => Ok(answer),
+        code => Err(RejectedReport {
+            error: from_response(&Command::response(code, answer.report.remark), subject),
+            stop: answer.stop,
+        }),
+    };
+    Ok(answers.into_iter().map(convert).collect())
 }
 
 /// Names the account of records that wait for the answers of other brokers. It is not the caller's

@@ -134,8 +134,10 @@ impl BackendMetrics {
     }
 
     pub(crate) fn count(&self, code: i32, outcome: Outcome) {
-        let name = request::name(code)
-            .or_else(|| own::name(code).filter(|_| code == own::CONFIRM_DELIVERIES));
+        let name = match code {
+            own::CONFIRM_DELIVERIES | own::REPORT_AND_POP => own::name(code),
+            _ => request::name(code),
+        };
         let labels = Labels { request: name.unwrap_or("OTHER"), outcome };
         self.requests.get_or_create(&labels).inc();
     }

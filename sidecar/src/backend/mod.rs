@@ -56,6 +56,8 @@ pub use self::send::transactions::{Announcer, EndTransaction};
 pub use self::service::MessageService;
 pub(crate) use self::state::arrivals::{Receiver, Sleep};
 pub(crate) use self::state::pending_lease::{LeaseRequest, LeaseResult};
+pub(crate) use self::state::pending_reports::CarriedReports;
+pub use self::state::pending_reports::PendingReports;
 pub use self::types::*;
 pub(crate) use self::users::UserFollower;
 pub use self::vouch::Voucher;

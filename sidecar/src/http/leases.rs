@@ -1,6 +1,7 @@
 //! Acks, nacks and extensions, of one delivery or of a list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
@@ -11,11 +12,12 @@ use waybill_protocol::job::{DeliveryToken, JobOutcome, Progress, Report};
 use super::body::{explain, parse_leniently, signed, text_or_base64};
 use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR};
 use super::errors::{Failure, Reply, json};
+use super::next_jobs::NextReceive;
 use super::receive::handle_text;
 use super::routes::{Operation, decode};
-use super::wire::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Lenient, Nack};
+use super::wire::{Ack, Extend, LeaseAnswer, LeaseAnswers, Lenient, Nack, Outcomes};
 use crate::limits;
-use crate::messaging::{Problem, WorkerReport};
+use crate::messaging::{PendingReports, Problem, WorkerReport};
 
 const RENEWED: &str = "invisibleMs has no effect: the server renews the leases of a session";
 /// The time for which a job waits after a worker has not known it.
@@ -111,8 +113,13 @@ impl LeaseRequest for Extend {
 
 pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
     let Some(handle) = call.target.handle else {
-        let (entries, conditions) = read_list::<T>(&call.body)?;
-        return list(call, entries, conditions).await;
+        let mut request: Outcomes<T> = parse_leniently(&call.body)?;
+        if request.next.is_some() && call.target.route.operation == Operation::Extend {
+            return Err(Failure::invalid("only acks and nacks can have next"));
+        }
+        let next = request.next.take().map(|next| NextReceive::read(call, next)).transpose()?;
+        let (entries, conditions) = read_list(request)?;
+        return list(call, entries, conditions, next).await;
     };
     let handle = decode(handle)?;
     let request = parse_leniently::<T>(&call.body)?;
@@ -125,7 +132,7 @@ pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
     if let Some(until) = condition {
         return Ok(json(&Box::pin(snooze_until(call, (token, worker), until, report)).await?));
     }
-    let result = report_as(call, worker, vec![(token, report)]).await?.pop();
+    let result = report_as(call, worker, vec![(token, report)], None).await?.pop();
     Ok(json(&result.ok_or(Problem::Defect)??))
 }
 
@@ -145,8 +152,8 @@ type Conditions = BTreeMap<usize, Condition>;
 /// A receipt handle with its report, or the failure of a malformed entry.
 type Entry = Result<(String, WorkerReport), Failure>;
 
-fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<(Vec<Entry>, Conditions), Failure> {
-    let Entries::<T> { entries, partial, malformed } = parse_leniently(body)?;
+fn read_list<T: LeaseRequest>(request: Outcomes<T>) -> Result<(Vec<Entry>, Conditions), Failure> {
+    let Outcomes { entries, partial, malformed, .. } = request;
     if entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries.into());
     }
@@ -180,7 +187,12 @@ struct WorkerShare {
     reports: Vec<(DeliveryToken, WorkerReport)>,
 }
 
-async fn list(call: &Call<'_>, mut entries: Vec<Entry>, mut conditions: Conditions) -> Reply {
+async fn list(
+    call: &Call<'_>,
+    mut entries: Vec<Entry>,
+    mut conditions: Conditions,
+    next: Option<NextReceive>,
+) -> Reply {
     let mut results = Vec::with_capacity(entries.len());
     let mut shares: BTreeMap<Option<&str>, WorkerShare> = BTreeMap::new();
     let mut capacity = entries.len();
@@ -208,26 +220,51 @@ async fn list(call: &Call<'_>, mut entries: Vec<Entry>, mut conditions: Conditio
             (Err(failure), _) => results.push((index, Err(failure))),
         }
     }
+    let next = next.map(|next| (next, Arc::new(PendingReports::new(topics_of(&shares)))));
+    // A pop that carried one of several requests could overtake the others.
+    let pending = match &next {
+        Some((_, pending)) if shares.len() == 1 && waits.is_empty() => Some(&**pending),
+        _ => None,
+    };
     let mut calls = Vec::with_capacity(shares.len());
     for (worker, WorkerShare { indexes, reports }) in shares {
         calls.push(async move {
-            let answers = report_as(call, worker, reports).await;
+            let answers = report_as(call, worker, reports, pending).await;
             let answers = answers.unwrap_or_else(|failure| vec![Err(failure); indexes.len()]);
             indexes.into_iter().zip(answers)
         });
     }
-    results.extend(join_all(calls).await.into_iter().flatten());
-    if !waits.is_empty() {
-        results
-            .extend(stream::iter(waits).buffer_unordered(WAITS_AT_ONCE).collect::<Vec<_>>().await);
+    let reports = async move {
+        results.extend(join_all(calls).await.into_iter().flatten());
+        if !waits.is_empty() {
+            let snoozes = stream::iter(waits).buffer_unordered(WAITS_AT_ONCE);
+            results.extend(snoozes.collect::<Vec<_>>().await);
+        }
+        in_order(results)
+    };
+    match &next {
+        Some((next, pending)) => Box::pin(next.answer(call.core, pending, reports)).await,
+        None => Ok(json(&LeaseAnswers { results: reports.await, ..LeaseAnswers::default() })),
     }
+}
+
+fn topics_of(shares: &BTreeMap<Option<&str>, WorkerShare>) -> BTreeSet<String> {
+    let mut topics = BTreeSet::new();
+    for (token, _) in shares.values().flat_map(|share| &share.reports) {
+        if !topics.contains(&token.topic) {
+            topics.insert(token.topic.clone());
+        }
+    }
+    topics
+}
+
+fn in_order(mut results: Vec<(usize, LeaseResult)>) -> Vec<LeaseAnswer> {
     results.sort_by_key(|(index, _)| *index);
     let failed = |failure: Failure| LeaseAnswer {
         error: Some(failure.into_detail()),
         ..LeaseAnswer::default()
     };
-    let results = results.into_iter().map(|(_, result)| result.unwrap_or_else(failed));
-    Ok(json(&LeaseAnswers { results: results.collect() }))
+    results.into_iter().map(|(_, result)| result.unwrap_or_else(failed)).collect()
 }
 
 pub(super) fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
@@ -245,6 +282,7 @@ async fn report_as(
     call: &Call<'_>,
     worker: Option<&str>,
     mut reports: Vec<(DeliveryToken, WorkerReport)>,
+    pending: Option<&PendingReports>,
 ) -> Result<Vec<LeaseResult>, Failure> {
     let goes_on = call.target.route.operation == Operation::Extend;
     let mut answers = Vec::with_capacity(reports.len());
@@ -258,7 +296,8 @@ async fn report_as(
             ignored.push(index);
         }
     }
-    for (index, result) in call.core.report(&caller, reports).await?.into_iter().enumerate() {
+    let results = call.core.report_before(&caller, reports, pending).await?;
+    for (index, result) in results.into_iter().enumerate() {
         // Without a name, the handle is the token of another worker, such as `waybill work`.
         if let (Ok(reported), Some(_), true) = (&result, worker, goes_on && !is_session) {
             call.core.join_stateless(&caller, &reported.token.group);

@@ -19,6 +19,7 @@ mod leases;
 mod memory;
 mod message_ids;
 mod new_job;
+mod next_jobs;
 mod openapi;
 mod output;
 mod output_events;

@@ -96,14 +96,16 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::ReceiveFromQueues => pair::<ReceiveFromQueues, ReceiveAnswer>(schemas),
         Operation::CloseQueues => pair::<CloseQueues, Map<String, Value>>(schemas),
         Operation::Read => (None, content::<ReadAnswer>(schemas)),
-        Operation::Ack => lease_bodies::<Ack>(route, schemas),
-        Operation::Nack => lease_bodies::<Nack>(route, schemas),
-        Operation::Extend => lease_bodies::<Extend>(route, schemas),
+        Operation::Ack => lease_bodies::<Ack, wire::Outcomes<Ack>>(route, schemas),
+        Operation::Nack => lease_bodies::<Nack, wire::Outcomes<Nack>>(route, schemas),
+        Operation::Extend => lease_bodies::<Extend, Entries<Extend>>(route, schemas),
         Operation::Join => pair::<wire::Join, wire::JoinAnswer>(schemas),
         Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
         Operation::Statuses => pair::<JobIds, JobStatuses>(schemas),
         Operation::Events => (None, events()),
-        Operation::WriteOutput => lease_bodies::<wire::WriteOutput>(route, schemas),
+        Operation::WriteOutput => {
+            lease_bodies::<wire::WriteOutput, Entries<wire::WriteOutput>>(route, schemas)
+        }
         Operation::ReadOutput => (None, content::<wire::OutputAnswer>(schemas)),
         Operation::List => (None, content::<JobList>(schemas)),
         Operation::Counts => (None, content::<CountsAnswer>(schemas)),
@@ -150,14 +152,14 @@ fn events() -> Value {
     json!({ "text/event-stream": { "schema": { "type": "string" } } })
 }
 
-fn lease_bodies<T: JsonSchema>(
+fn lease_bodies<One: JsonSchema, List: JsonSchema>(
     route: &Route,
     schemas: &mut SchemaGenerator,
 ) -> (Option<Value>, Value) {
     if route.path.contains("{handle}") {
-        pair::<T, LeaseAnswer>(schemas)
+        pair::<One, LeaseAnswer>(schemas)
     } else {
-        pair::<Entries<T>, LeaseAnswers>(schemas)
+        pair::<List, LeaseAnswers>(schemas)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Receives. Until the connection has taken the whole answer, a hang-up releases its messages.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ const PART_BYTES: usize = 64 * 1024;
 /// Room for a usual message without its body, and for its receipt handle alone.
 const MESSAGE_BYTES: usize = 512;
 const HANDLE_BYTES: usize = 256;
-const START: &[u8] = b"{\"messages\":[";
+pub(super) const START: &[u8] = b"{\"messages\":[";
 const END: &[u8] = b"]}\n";
 
 /// Reads a receive. Its wait needs nothing of the call, which holds a buffer of the connection.
@@ -117,12 +118,15 @@ async fn answer(
     // With a name in the handle, every sidecar takes an extension as that worker's sign of life.
     let default_name = caller.client_id.split('@').next().filter(|name| !name.is_empty());
     names.worker = names.worker.or_else(|| default_name.map(str::to_owned));
-    Ok(respond(&core, names, lease, delivery).await)
+    Ok(respond(&core, START.into(), names, lease, delivery).await)
 }
 
 /// Returns the response with the messages. Only the leases of a session are the sidecar's.
+///
+/// `start` is the text before the first message.
 pub(super) async fn respond(
     core: &Messaging,
+    start: Cow<'static, [u8]>,
     names: Names,
     lease: LeaseSource,
     delivery: Delivery,
@@ -135,6 +139,7 @@ pub(super) async fn respond(
     };
     let group = core.known_group(&names.group, &names.topic).await;
     let writer = AnswerWriter {
+        start,
         group,
         delivery: Some(delivery),
         encoded: 0,
@@ -148,6 +153,7 @@ pub(super) async fn respond(
 
 /// Yields the parts of a [`ReceiveAnswer`], and confirms the delivery with the last.
 struct AnswerWriter {
+    start: Cow<'static, [u8]>,
     delivery: Option<Delivery>,
     /// The number of messages in the parts so far.
     encoded: usize,
@@ -168,7 +174,11 @@ impl Iterator for AnswerWriter {
         let mut part = Vec::with_capacity(bytes.min(2 * PART_BYTES));
         let mut token = None;
         for popped in rest {
-            part.extend_from_slice(if self.encoded == 0 { START } else { b"," });
+            if self.encoded == 0 {
+                part.extend_from_slice(&self.start);
+            } else {
+                part.push(b',');
+            }
             let next = self.token(popped, token.take());
             self.write(popped, token.insert(next), &mut part);
             self.encoded += 1;

@@ -12,19 +12,20 @@ use waybill_protocol::message::java_hash;
 use super::body::{parse, signed};
 use super::call::{Call, SESSION_MARK};
 use super::errors::{self, Failure, Reply};
-use super::receive::{Names, respond};
+use super::receive::{Names, START, respond};
 use super::routes::decode;
 use super::waits::displaceable;
 use super::wire::{CloseQueues, ReceiveAnswer, ReceiveFromQueues};
 use crate::limits::SESSION_QUEUES;
 use crate::messaging::{
-    LeaseSource, Messaging, Problem, Profile, Receive, ResourceKind, SessionQueue, permissions,
+    Delivery, LeaseSource, Messaging, Problem, Profile, Receive, ResourceKind, SessionQueue,
+    permissions,
 };
 use crate::slots::Intake;
 
 /// With the longest name and access key, a queue's name of this length fits into a client id.
 const SHOWN_BYTES_MAX: usize = 17;
-const LEASE: LeaseSource = LeaseSource::Sidecar { fallback_ms: None };
+pub(super) const LEASE: LeaseSource = LeaseSource::Sidecar { fallback_ms: None };
 
 /// Returns the name of a worker's session for one queue.
 pub(super) fn session_name(worker: &str, queue: &str) -> String {
@@ -76,11 +77,6 @@ async fn receive(
     queues: Vec<SessionQueue>,
     request: ReceiveFromQueues,
 ) -> Reply {
-    for SessionQueue { caller, name } in &queues {
-        let needs = permissions::consuming(name, name);
-        core.access.authorize(&caller.identity, needs).map_err(Problem::from)?;
-        core.require_queue(caller, name).await?;
-    }
     let receive = Receive {
         max_messages: request.max.unwrap_or(1).try_into().unwrap_or(i32::MAX),
         wait_ms: signed("waitMs", request.wait_ms)?.unwrap_or(i64::MAX),
@@ -88,21 +84,37 @@ async fn receive(
         intake: Intake::OnDemand,
         ..Receive::new(Profile::default(), LEASE)
     };
-    let (index, delivery) = match core.receive_from_any(&queues, receive).await {
-        Ok(found) => found,
+    match find_jobs(&core, &worker, &queues, &request.queues, receive).await {
+        Ok((names, delivery)) => Ok(respond(&core, START.into(), names, LEASE, delivery).await),
         Err(Problem::NoNewMessage | Problem::NoMatchingMessage) => {
-            return Ok(errors::json(&ReceiveAnswer::default()));
+            Ok(errors::json(&ReceiveAnswer::default()))
         }
-        Err(problem) => return Err(problem.into()),
-    };
-    let (queue, shown) = queues.get(index).zip(request.queues.get(index)).ok_or(Problem::Defect)?;
+        Err(problem) => Err(problem.into()),
+    }
+}
+
+/// Receives from any of the queues. `shown` has their names without the namespace.
+pub(super) async fn find_jobs(
+    core: &Arc<Messaging>,
+    worker: &str,
+    queues: &[SessionQueue],
+    shown: &[String],
+    receive: Receive,
+) -> Result<(Names, Delivery), Problem> {
+    for SessionQueue { caller, name } in queues {
+        let needs = permissions::consuming(name, name);
+        core.access.authorize(&caller.identity, needs)?;
+        core.require_queue(caller, name).await?;
+    }
+    let (index, delivery) = core.receive_from_any(queues, receive).await?;
+    let (queue, shown) = queues.get(index).zip(shown.get(index)).ok_or(Problem::Defect)?;
     let names = Names {
         group: queue.name.clone(),
         topic: queue.name.clone(),
         shown_topic: shown.clone(),
-        worker: Some(format!("{SESSION_MARK}{}", session_name(&worker, shown))),
+        worker: Some(format!("{SESSION_MARK}{}", session_name(worker, shown))),
     };
-    Ok(respond(&core, names, LEASE, delivery).await)
+    Ok((names, delivery))
 }
 
 pub(super) async fn close(call: &Call<'_>) -> Reply {

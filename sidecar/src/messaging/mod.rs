@@ -71,14 +71,14 @@ use self::resets::StreamResets;
 pub use self::send::SentMessage;
 pub use self::send_options::IGNORED_DEADLINE;
 pub(crate) use self::sessions::{
-    SessionEvent, SessionQueue, SessionStream, StreamTerms, delivery_name,
+    SessionEvent, SessionQueue, SessionStream, StreamTerms, delivery_name, is_empty,
 };
 pub(crate) use self::settle::LeaseUpdate;
 pub use self::settle::{AttemptCount, Outcome, RetryDelay};
 use crate::access::Access;
 pub use crate::access::rights as permissions;
 use crate::backend::MessageService;
-pub use crate::backend::{Filter, FilterKind, PoppedMessage};
+pub use crate::backend::{Filter, FilterKind, PendingReports, PoppedMessage};
 pub use crate::clients::Profile;
 use crate::clients::Sessions;
 use crate::config::Config;

@@ -15,7 +15,7 @@ use waybill_protocol::job::{DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, 
 use super::{
     AttemptCount, Caller, LeaseUpdate, Messaging, Outcome, Problem, RetryDelay, Subscription, rules,
 };
-use crate::backend::{BackendError, LeaseRef, LeaseResult, RejectedReport};
+use crate::backend::{BackendError, LeaseRef, LeaseResult, PendingReports, RejectedReport};
 use crate::batching::Cause;
 use crate::limits;
 use crate::receipts::Holder;
@@ -66,6 +66,16 @@ impl Messaging {
         caller: &Caller,
         reports: Vec<(DeliveryToken, WorkerReport)>,
     ) -> Result<Vec<ReportResult>, Problem> {
+        self.report_before(caller, reports, None).await
+    }
+
+    /// Like [`Self::report`]. With `pending`, a receive follows, whose pop may carry the reports.
+    pub(crate) async fn report_before(
+        &self,
+        caller: &Caller,
+        reports: Vec<(DeliveryToken, WorkerReport)>,
+        pending: Option<&PendingReports>,
+    ) -> Result<Vec<ReportResult>, Problem> {
         let _permit = caller.admit_lease_call()?;
         self.record_activity(caller)?;
         if reports.len() > limits::ACK_ENTRIES {
@@ -99,9 +109,12 @@ impl Messaging {
             }
             by_ledger.insert(names, shares);
         }
+        // A pop that carried one of several requests could overtake the others.
+        let requests: usize = by_ledger.values().map(Vec::len).sum();
+        let pending = if requests == 1 { pending } else { None };
         let mut calls = Vec::with_capacity(by_ledger.len());
         for shares in by_ledger.into_values() {
-            calls.push(self.report_in_order(caller, shares));
+            calls.push(self.report_in_order(caller, shares, pending));
         }
         results.extend(join_all(calls).await.into_iter().flatten());
         results.sort_by_key(|(index, _)| *index);
@@ -146,10 +159,11 @@ impl Messaging {
         &self,
         caller: &Caller,
         shares: Vec<BrokerShare>,
+        pending: Option<&PendingReports>,
     ) -> Vec<(usize, ReportResult)> {
         let mut all = Vec::new();
         for BrokerShare { indexes, tokens, batch, .. } in shares {
-            let results = self.report_share(caller, tokens, &batch).await;
+            let results = self.report_share(caller, tokens, &batch, pending).await;
             let results = results.unwrap_or_else(|problem| vec![Err(problem); indexes.len()]);
             all.extend(indexes.into_iter().zip(results));
         }
@@ -161,6 +175,7 @@ impl Messaging {
         caller: &Caller,
         tokens: Vec<DeliveryToken>,
         batch: &HandleReports,
+        pending: Option<&PendingReports>,
     ) -> Result<Vec<ReportResult>, Problem> {
         let Some(first) = tokens.first() else { return Ok(Vec::new()) };
         let (group, topic) = (first.group.clone(), first.topic.clone());
@@ -187,7 +202,8 @@ impl Messaging {
             }
         }
         let names = (holder.group, holder.topic);
-        let answers = self.messages.report_jobs(&first.handle.broker_name, names, batch).await;
+        let broker = &first.handle.broker_name;
+        let answers = self.messages.report_jobs(broker, names, batch, pending).await;
         if let Err(BackendError::NotSupported) = answers {
             let mut calls = Vec::new();
             for (token, entry) in tokens.into_iter().zip(&batch.entries) {

@@ -13,7 +13,7 @@ use crate::core::state::group_topic::GroupTopic;
 use crate::core::workers::{ADOPTION_MS, Arrival};
 use crate::error::BrokerError;
 use crate::limits;
-use waybill_store::{Admit, QueueKey};
+use waybill_store::{Admit, Commit, QueueKey};
 
 impl Settler {
     /// Makes deliveries adoptable. Those that have ended or changed meanwhile are skipped.
@@ -28,24 +28,44 @@ impl Settler {
             return Ok(self.state.prove_ownership().await?);
         };
         self.state.store.admit(Admit::State)?;
-        let commit = group_topic.open_ledger().and_then(|mut ledger| {
-            let (now, mut changes) = (self.state.now(), Vec::new());
-            for &(queue, offset, pop_time_ms) in &body.deliveries {
-                let delivery = DeliveryRef { queue, offset, pop_time_ms };
-                ledger.change(
-                    now,
-                    LeaseChange::new(delivery, 0, LeaseEvent::Confirm),
-                    &mut changes,
-                );
-            }
-            self.submit_if_any(&group_topic, &changes)
-        });
-        if let Some(commit) = commit {
+        let delivery = |&(queue, offset, pop_time_ms): &(u32, u64, i64)| DeliveryRef {
+            queue,
+            offset,
+            pop_time_ms,
+        };
+        if let Some(commit) = self.confirm(&group_topic, body.deliveries.iter().map(delivery)) {
             commit.await?;
         } else {
             self.state.prove_ownership().await?;
         }
         Ok(())
+    }
+
+    /// Returns the commit after which deliveries are adoptable, or `None` if all have ended.
+    pub(in crate::core) fn confirm(
+        &self,
+        group_topic: &GroupTopic,
+        deliveries: impl Iterator<Item = DeliveryRef>,
+    ) -> Option<Commit> {
+        let mut ledger = group_topic.open_ledger()?;
+        let now_ms = self.state.now();
+        let mut changes = Vec::new();
+        let mut has_repeats = false;
+        for delivery in deliveries {
+            // A session's job is confirmed at its delivery, and with all others if it runs on.
+            let is_repeat = ledger.get(delivery.queue, delivery.offset).is_some_and(|lease| {
+                lease.pop_time_ms == delivery.pop_time_ms && lease.is_adoptable()
+            });
+            has_repeats |= is_repeat;
+            if !is_repeat {
+                let change = LeaseChange::new(delivery, 0, LeaseEvent::Confirm);
+                ledger.change(now_ms, change, &mut changes);
+            }
+        }
+        if changes.is_empty() && has_repeats {
+            return Some(self.state.store.barrier());
+        }
+        self.submit_if_any(group_topic, &changes)
     }
 
     /// Returns the leases that a sidecar should adopt for the workers that it has just reported.

@@ -1,5 +1,6 @@
 //! What workers say about their deliveries: checks it, reads what it needs, and applies it.
 
+use tokio::sync::oneshot;
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::job::{CHECKPOINT, CHECKPOINT_BYTES_MAX, JobOutcome, Report, ReportError};
 use waybill_protocol::message::{peek_properties, properties};
@@ -26,7 +27,8 @@ const SMALL_RESULT_BYTES: usize = 1_024;
 impl Settler {
     /// Durably applies reports in order, in one write if they fit. A rejected one stores nothing.
     ///
-    /// Without `search`, an outcome that is too late may pass for a repeat.
+    /// Without `search`, an outcome that is too late may pass for a repeat. `applying` is dropped
+    /// once all reports are in effect in memory, before the wait for their last write.
     ///
     /// # Errors
     /// The topic does not exist, or a write has failed.
@@ -36,6 +38,7 @@ impl Settler {
         topic: &str,
         reports: &[WorkerReport],
         search: Option<&dyn ResultSearch>,
+        applying: Option<oneshot::Sender<()>>,
     ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
         let Some(of) = self.state.group_topic_by_name(group, topic)? else {
             self.state.prove_ownership().await?;
@@ -77,7 +80,7 @@ impl Settler {
             }
             let size = bytes_of_end(&of, message.as_ref()) + result_len(report);
             if self.is_write_full(part.len(), bytes + size) {
-                effects.extend(self.report_at_once(&of, &std::mem::take(&mut part)).await?);
+                effects.extend(self.report_at_once(&of, &std::mem::take(&mut part), None).await?);
                 (bytes, copied) = (0, 0);
             }
             copied += copies;
@@ -91,7 +94,7 @@ impl Settler {
             });
             results.push(Ok(Effect::Unknown));
         }
-        effects.extend(self.report_at_once(&of, &part).await?);
+        effects.extend(self.report_at_once(&of, &part, applying).await?);
         // Each statement has left `Unknown` in the place of its effect.
         let pending =
             results.iter_mut().flatten().filter(|effect| matches!(effect, Effect::Unknown));
@@ -157,7 +160,7 @@ impl Settler {
     ) -> Result<Effects, BrokerError> {
         let success = |it: &DeliveryRef| WorkerReport::new(*it, JobOutcome::Succeed.into());
         let reports: Vec<_> = handles.iter().map(success).collect();
-        self.report(group, topic, &reports, None).await?.into_iter().collect()
+        self.report(group, topic, &reports, None, None).await?.into_iter().collect()
     }
 
     /// Checks a report's sizes, and returns its job's message if a letter or a result needs that.
@@ -246,6 +249,7 @@ impl Settler {
         &self,
         of: &GroupTopic,
         statements: &[Statement<'_>],
+        applying: Option<oneshot::Sender<()>>,
     ) -> Result<Effects, BrokerError> {
         let mut settlement = {
             let Some(ledger) = of.open_ledger() else {
@@ -253,6 +257,7 @@ impl Settler {
             };
             self.apply(of, ledger, self.state.now(), statements.iter().map(Outcome::Report))
         };
+        drop(applying);
         let mut is_only_progress = settlement.commit.is_none();
         for (statement, effect) in statements.iter().zip(&settlement.effects) {
             let is_applied = matches!(effect, Effect::Ended | Effect::Changed { .. });

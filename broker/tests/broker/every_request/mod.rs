@@ -334,6 +334,7 @@ async fn row(code: i32) -> bool {
             assert_eq!(job.checkpoint.unwrap(), "half");
             assert_eq!(crate::jobs::list(&rig, job.state, 10).await.jobs.len(), 3);
         }
+        own::REPORT_AND_POP => Box::pin(crate::jobs::next::case(&rig, &got[0])).await,
         own::LIST_DEAD_LETTERS | own::DISMISS_DEAD_LETTERS => {
             send_back(&rig, &got[0]).await;
             let page = body(&rig.ok(with(ask, &[("consumerGroup", "g")])).await);

@@ -5,6 +5,7 @@ mod costs;
 mod ends;
 mod marks;
 pub(crate) mod model;
+pub(crate) mod next;
 mod notes;
 pub(crate) mod output;
 mod reports;

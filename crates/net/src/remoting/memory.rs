@@ -121,6 +121,7 @@ impl LargeFrame {
         };
         let purpose = match canonical(self.head.code) {
             own::REPORT_JOBS
+            | own::REPORT_AND_POP
             | request::BATCH_ACK_MESSAGE
             | request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => Purpose::LeasePayload,
             _ => Purpose::Payload,

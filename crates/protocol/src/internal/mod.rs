@@ -11,6 +11,7 @@ pub mod joins;
 pub mod logs;
 pub mod loopback;
 pub mod members;
+pub mod next_jobs;
 pub mod output;
 pub mod pools;
 pub mod repeats;

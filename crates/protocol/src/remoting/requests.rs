@@ -281,6 +281,9 @@ requests! {
     /// Applies the reports of workers. Header: consumerGroup, topic. Body: `ReportBatch`.
     /// Response: `ReportAnswers`.
     REPORT_JOBS = 200971:             Consume,      Never,       Read,    [];
+    /// REPORT_JOBS and then a pop without a wait, in one write. Header and response: as
+    /// POP_MESSAGE, with the fields of `internal::next_jobs`. Body: `ReportBatch`.
+    REPORT_AND_POP = 200922:          SuperUser,    Never,       Read,    [];
     /// Begins, reads or awaits a join. Header: consumerGroup, topic. Body: `JoinRequest`.
     JOIN_CHILDREN = 200955:           SuperUser,    Never,       Read,    [];
     /// Returns a `JobStatus`, or QUERY_NOT_FOUND. Header: consumerGroup, topic, and messageId or

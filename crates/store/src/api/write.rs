@@ -32,6 +32,14 @@ impl Store {
         drop(self.enqueue(batch, Haste::Lazy));
     }
 
+    /// Runs `work`, whose batches then share one sync or put. It must not block on any of them.
+    ///
+    /// Nobody else waits for `work`, so a commit that begins meanwhile takes the batches so far.
+    pub fn gather<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _gathering = self.shared().commit_queue.gather();
+        work()
+    }
+
     fn enqueue(&self, batch: Batch, haste: Haste) -> Commit {
         if batch.is_empty() {
             return Commit::ready(Ok(Committed::default()));

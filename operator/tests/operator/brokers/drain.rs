@@ -97,6 +97,7 @@ impl DrainRig {
             slot_epoch: None,
             watcher: None,
             home_version: None,
+            confirms: false,
             batch_size: None,
             cluster: None,
             named: false,

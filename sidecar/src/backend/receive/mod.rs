@@ -1,5 +1,6 @@
 //! The requests that a receive makes to brokers. `messaging` decides when to make them.
 
+mod after_reports;
 mod introduction;
 pub(crate) mod loads;
 pub(crate) mod permit;

@@ -105,7 +105,7 @@ impl MessageService {
     }
 
     /// Runs a pop in its own task, which releases the messages if the caller stops waiting.
-    fn detached(
+    pub(super) fn detached(
         &self,
         request: &Arc<PopRequest>,
         popping: impl Future<Output = PopAnswer> + Send + 'static,
@@ -164,12 +164,22 @@ impl MessageService {
         Err(failure)
     }
 
-    async fn pop_from(
+    pub(super) async fn pop_from(
         &self,
         broker: &str,
         request: &PopRequest,
         cluster: Option<&ClusterView>,
     ) -> Result<PopAnswer, NoResponse> {
+        let command = self.pop_command(request, cluster);
+        let answer = self.call(broker, &request.topic, command, self.pop_timeout(request)).await?;
+        Ok(self.read_pop(broker, request, answer))
+    }
+
+    pub(super) fn pop_command(
+        &self,
+        request: &PopRequest,
+        cluster: Option<&ClusterView>,
+    ) -> Command {
         let header = PopMessageRequestHeader {
             consumer_group: request.group.clone(),
             topic: request.topic.clone(),
@@ -216,8 +226,19 @@ impl MessageService {
             grant.epoch.inspect(|epoch| command.ext.set_number(SLOT_EPOCH, *epoch));
         }
         cluster.inspect(|cluster| cluster.add_to(&mut command));
-        let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
-        let answer = self.call(broker, &request.topic, command, timeout).await?;
+        command
+    }
+
+    pub(super) fn pop_timeout(&self, request: &PopRequest) -> Duration {
+        self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER)
+    }
+
+    pub(super) fn read_pop(
+        &self,
+        broker: &str,
+        request: &PopRequest,
+        answer: Command,
+    ) -> PopAnswer {
         if answer.code == response::POLLING_TIMEOUT
             && let Some(epoch) = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok())
         {
@@ -236,7 +257,7 @@ impl MessageService {
                 .features
                 .record_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
         }
-        Ok(answer)
+        answer
     }
 
     /// Returns the timeout that catches a broker that fails to end the poll itself.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ErrorDetail, Malformed, Until};
+use super::{ErrorDetail, Malformed, ReceivedMessage, Until};
 
 /// Says that a job has succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -116,6 +116,46 @@ pub struct Entries<T> {
     pub malformed: Malformed,
 }
 
+/// Outcomes of several deliveries, of any groups and topics.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "{T}Entries")]
+pub struct Outcomes<T> {
+    /// The reports.
+    #[schemars(length(max = crate::limits::ACK_ENTRIES))]
+    pub entries: Vec<T>,
+    /// If true, a malformed entry gets an error of its own, and does not fail the whole call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partial: Option<bool>,
+    /// Asks for the next jobs of a session, once the outcomes have taken effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextJobs>,
+    /// With `partial`, the entries that could not be read. The list has defaults in their places.
+    #[serde(skip)]
+    pub malformed: Malformed,
+}
+
+/// A receive that follows outcomes. It never waits for a job.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NextJobs {
+    /// The session's name.
+    pub session: String,
+    /// The job queue of a session that was opened for one group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    /// Instead, the job queues of a session that was opened with `queues`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = crate::limits::SESSION_QUEUES))]
+    pub queues: Option<Vec<String>>,
+    /// The most jobs; 1 by default. An answer has at most 256, all of one queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub max: Option<u32>,
+    /// Names this receive. Repeat it, here or as a receive, until an answer has `messages`.
+    pub attempt_id: String,
+}
+
 /// The result of one report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -140,4 +180,10 @@ pub struct LeaseAnswer {
 pub struct LeaseAnswers {
     /// One for each entry, in order.
     pub results: Vec<LeaseAnswer>,
+    /// The jobs for `next`, which may be none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub messages: Option<Vec<ReceivedMessage>>,
+    /// Instead, the failure of `next`. It does not affect the results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_error: Option<ErrorDetail>,
 }

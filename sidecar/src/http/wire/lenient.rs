@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Error, Map, Result, Value, from_value};
 
-use super::{Ack, Entries, Extend, Join, Message, Messages, Nack, Progress, ScheduleSettings};
+use super::{
+    Ack, Entries, Extend, Join, Message, Messages, Nack, Outcomes, Progress, ScheduleSettings,
+};
 
 /// Fields of printed messages that describe an earlier send, and that a copy does not keep.
 const OF_EARLIER_SEND: [&str; 9] = [
@@ -49,7 +51,7 @@ impl Lenient for Message {
 
 impl Lenient for Messages {
     fn read(json: &str) -> Result<Self> {
-        let List { items, partial, malformed } = list(json, "messages")?;
+        let List { items, partial, malformed } = list(members(json)?, "messages")?;
         Ok(Self { messages: items, partial, malformed })
     }
 }
@@ -86,8 +88,21 @@ impl Lenient for Join {
 
 impl<T: Lenient + Default> Lenient for Entries<T> {
     fn read(json: &str) -> Result<Self> {
-        let List { items, partial, malformed } = list(json, "entries")?;
+        let List { items, partial, malformed } = list(members(json)?, "entries")?;
         Ok(Self { entries: items, partial, malformed })
+    }
+}
+
+impl<T: Lenient + Default> Lenient for Outcomes<T> {
+    fn read(json: &str) -> Result<Self> {
+        let mut members = members(json)?;
+        let mut next = None;
+        for (_, value) in members.extract_if(.., |(name, _)| name == "next") {
+            let located = |error: Error| Error::custom(format!("{error}, in next"));
+            next = Some(from_value(serde_json::from_str(value)?).map_err(located)?);
+        }
+        let List { items, partial, malformed } = list(members, "entries")?;
+        Ok(Self { entries: items, partial, next, malformed })
     }
 }
 
@@ -97,9 +112,11 @@ struct List<T> {
     malformed: Malformed,
 }
 
-/// Reads an object that has the list `name`, and perhaps `partial`.
-fn list<T: Lenient + Default>(json: &str, name: &'static str) -> Result<List<T>> {
-    let mut members = members(json)?;
+/// Reads the members of an object that has the list `name`, and perhaps `partial`.
+fn list<T: Lenient + Default>(
+    mut members: Vec<(String, &str)>,
+    name: &'static str,
+) -> Result<List<T>> {
     let mut list = List { items: Vec::new(), partial: None, malformed: Malformed::new() };
     for (_, value) in members.extract_if(.., |(other, _)| other == "partial") {
         let wrong = |_| Error::custom("partial is not true or false");

@@ -26,7 +26,9 @@ pub use self::job_sets::{
 };
 pub use self::jobs::{Attempt, Job, JobMessage, Recall, RecallAnswer};
 pub use self::joins::{AwaitedJoin, Join, JoinAnswer, JoinState, Until};
-pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
+pub use self::leases::{
+    Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, NextJobs, Outcomes, Progress,
+};
 pub use self::lenient::{Lenient, Malformed};
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,

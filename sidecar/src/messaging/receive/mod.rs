@@ -41,7 +41,9 @@ pub use self::terms::LeaseSource;
 use self::terms::ReceiveTerms;
 pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Problem, Subscription, WaitPermit, lite, permissions, rules};
-use crate::backend::{BackendError, Filter, FilterKind, PopRequest, PopResult, PopStatus};
+use crate::backend::{
+    BackendError, Filter, FilterKind, PendingReports, PopRequest, PopResult, PopStatus,
+};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
 use crate::config::Config;
 use crate::limits;
@@ -91,6 +93,8 @@ pub struct Receive {
     pub intake: Intake,
     /// Present if the receives of other queues ask for the same slots.
     pub rival: Option<Arc<Rival>>,
+    /// The reports of the same call, which take effect first. Such a receive must not wait.
+    pub reports: Option<Arc<PendingReports>>,
 }
 
 impl Receive {
@@ -113,6 +117,7 @@ impl Receive {
             runs_past_failures: false,
             intake: Intake::Pool,
             rival: None,
+            reports: None,
         }
     }
 }
@@ -218,6 +223,7 @@ impl Messaging {
         let mut source =
             RoutedSource::new(self, &pop, terms.lease, receive.anywhere, profile.concurrency);
         poll.rival = receive.rival.as_deref();
+        poll.reports = receive.reports.as_ref();
         let needs = permissions::consuming(&pop.topic, &pop.group);
         let mut memory = None;
         // A cancelled pop releases any messages it gets.

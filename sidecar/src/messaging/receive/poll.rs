@@ -1,5 +1,6 @@
 //! The one loop in which a receive waits: for a slot, for its group's turn, and for messages.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
@@ -8,7 +9,7 @@ use waybill_protocol::remoting::turns::{GroupLimits, LoadQuery};
 
 use super::rival::Rival;
 use crate::backend::receive::permit::PopPermit;
-use crate::backend::{BackendError, MessageService};
+use crate::backend::{BackendError, MessageService, PendingReports};
 use crate::receipts::Holder;
 use crate::slots::{Demand, Grant, PendingRecount, SlotPoll};
 
@@ -106,6 +107,8 @@ pub(super) struct LongPoll<'a> {
     pub(super) takes_turns: bool,
     /// Present if the receives of other queues ask for the same slots.
     pub(super) rival: Option<&'a Rival>,
+    /// The reports of the same call, which no pop may overtake.
+    pub(super) reports: Option<&'a Arc<PendingReports>>,
     /// Its latest wait for a turn has ended without one.
     has_waited: bool,
 }
@@ -130,6 +133,7 @@ impl<'a> LongPoll<'a> {
             slots,
             takes_turns: false,
             rival: None,
+            reports: None,
             has_waited: false,
         }
     }
@@ -167,6 +171,12 @@ impl<'a> LongPoll<'a> {
         source: &mut S,
     ) -> Result<Option<S::Answer>, BackendError> {
         self.takes_turns = source.prepare(self).await;
+        // Slots are counted before the pop, and would still be taken by the finished jobs.
+        if let Some(reports) = self.reports
+            && self.slots.is_some()
+        {
+            Box::pin(reports.await_end()).await;
+        }
         loop {
             let mut grant = None;
             if let Some(slots) = &self.slots {
@@ -220,6 +230,10 @@ impl<'a> LongPoll<'a> {
     ) -> Result<Option<S::Answer>, BackendError> {
         let mut permit = None;
         if self.takes_turns {
+            // A turn counts the group's leases, which the reports lower.
+            if let Some(reports) = self.reports {
+                reports.await_end().await;
+            }
             let query = source.load_query();
             let wanted = self.max_messages(grant);
             let end = self.deadline.end;

@@ -21,7 +21,10 @@ use super::rank::Claimant;
 use super::rival::PopRight;
 use crate::backend::receive::{permit::PopPermit, watch::RETRY};
 use crate::backend::routes::TopicRoute;
-use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
+use crate::backend::{
+    BackendError, CarriedReports, MessageService, PendingReports, PopRequest, PopResult, PopStatus,
+    Receiver,
+};
 use crate::messaging::Messaging;
 use crate::receipts::Mode;
 use crate::slots::{Grant, PendingRecount, SlotPoll};
@@ -83,6 +86,20 @@ impl<'a> RoutedSource<'a> {
     fn has_several_sources(&self, poll: &LongPoll<'_>) -> bool {
         poll.slots.as_ref().is_some_and(SlotPoll::has_several_sources)
             || self.request.subscribed_topics.as_ref().is_some_and(|topics| topics.contains(','))
+    }
+
+    /// Pops from a topic that has one broker. The pop carries the reports if they are for that one.
+    async fn pop_after(
+        &self,
+        reports: &Arc<PendingReports>,
+        request: Arc<PopRequest>,
+    ) -> Result<PopResult, BackendError> {
+        let service = &self.core.messages;
+        let route = service.route(&request.topic).await?;
+        match take_reports(reports, &route).await {
+            Some(carried) => service.pop_after(carried, request).await,
+            None => service.pop_waiting(request).await,
+        }
     }
 
     /// Waits at the named broker, unless another one has older jobs.
@@ -195,6 +212,9 @@ impl PopSource for RoutedSource<'_> {
         poll: &LongPoll<'_>,
         grant: Option<Grant>,
     ) -> Result<PopResult, BackendError> {
+        if let Some(reports) = poll.reports {
+            return Box::pin(self.pop_after(reports, self.waiting_request(poll, grant))).await;
+        }
         if let Some(ages) = self.ages {
             return Box::pin(self.pop_by_age(poll, grant, ages)).await;
         }
@@ -214,9 +234,13 @@ impl PopSource for RoutedSource<'_> {
         if let Some(rival) = poll.rival {
             right = rival.wait_for_right().await;
         }
+        let mut carried = None;
+        if let Some(reports) = poll.reports {
+            carried = take_reports(reports, &search.route).await;
+        }
         let answer = match permit {
             Some(permit) => search.pop_by_plan(poll, &request, permit).await?,
-            None => match search.pop_chosen(&request, self.ages).await? {
+            None => match search.pop_chosen(&request, self.ages, carried).await? {
                 Some(refused) if refused.status == PopStatus::Draining => {
                     Some(Box::pin(search.pop_any(&request)).await.unwrap_or(refused))
                 }
@@ -247,6 +271,17 @@ impl PopSource for RoutedSource<'_> {
             None => Ok(true),
         }
     }
+}
+
+/// Returns the reports that the next pop should carry, or else waits for their end.
+///
+/// With several brokers, the search would go on after a lost response, and forget its leases.
+async fn take_reports(reports: &Arc<PendingReports>, route: &TopicRoute) -> Option<CarriedReports> {
+    if let [broker] = route.readable_brokers() {
+        return reports.take_or_await(broker).await;
+    }
+    reports.await_end().await;
+    None
 }
 
 /// The progress of a receive through the brokers of its topic.
@@ -300,7 +335,10 @@ impl BrokerSearch {
         let must_ask = |broker: &&String| {
             let may_hang = || poll.is_contended() && self.receiver.has_failed(broker);
             // An announcement that is under way would come too late for a receive without a wait.
-            let cannot_wait = || request.poll_ms == 0 && !self.receiver.has_failed(broker);
+            // But after reports, a receive that waits follows an empty one.
+            let is_other_queue = poll.reports.is_some_and(|own| !own.has_topic(&request.topic));
+            let cannot_wait =
+                || request.poll_ms == 0 && !is_other_queue && !self.receiver.has_failed(broker);
             // A worker with a hundred queues must not pay for a hundred pops with each job.
             let trusts_watch = poll.rival.is_some_and(|rival| !rival.is_repeat);
             let is_due = poll.takes_turns || (request.attempt_id.is_some() && !may_hang());
@@ -318,6 +356,7 @@ impl BrokerSearch {
         &mut self,
         request: &Arc<PopRequest>,
         ages: Option<AgeOrder<'_>>,
+        carried: Option<CarriedReports>,
     ) -> Result<Option<PopResult>, BackendError> {
         let broker = &self.chosen;
         if let Some(ages) = ages
@@ -325,7 +364,10 @@ impl BrokerSearch {
         {
             return Ok(Some(popped));
         }
-        let answer = self.service.pop_at_once(broker, request, None).await;
+        let answer = match carried {
+            Some(reports) => self.service.pop_after(reports, Arc::clone(request)).await,
+            None => self.service.pop_at_once(broker, request, None).await,
+        };
         if let (Some(ages), Ok(popped)) = (ages, &answer) {
             ages.record(&popped.messages, popped.rest);
         }

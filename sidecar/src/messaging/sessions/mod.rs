@@ -62,6 +62,7 @@ impl Messaging {
         // It may have been lost here, and have opened its next stream elsewhere.
         self.receipts.client_returned(&caller.client_id);
         let receive = Receive { profile: session.profile(), ..receive };
+        let reports = receive.reports.clone();
         let delivery = tokio::select! {
             biased;
             // The poll of a frozen worker must not fetch the jobs that the worker is about to lose.
@@ -79,7 +80,9 @@ impl Messaging {
         let delivery = delivery?;
         // Confirmed before the answer, a lease outlasts this sidecar from the first moment. If this
         // request is lost, the periodic confirmation of all leases makes up for it.
-        if let Some(first) = delivery.unwritten().first() {
+        if let Some(first) = delivery.unwritten().first()
+            && !reports.is_some_and(|reports| reports.has_confirmed(first.handle.pop_time))
+        {
             let handles = delivery.unwritten().iter().map(|message| &message.handle);
             let deliveries = handles
                 .map(|it| (it.queue_id.cast_unsigned(), it.offset.cast_unsigned(), it.pop_time));
@@ -111,6 +114,6 @@ impl Messaging {
 }
 
 /// Returns whether a receive has ended without a job, and without a failure.
-fn is_empty(problem: &Problem) -> bool {
+pub(crate) fn is_empty(problem: &Problem) -> bool {
     problem.is_pause() || matches!(problem, Problem::NoNewMessage | Problem::NoMatchingMessage)
 }

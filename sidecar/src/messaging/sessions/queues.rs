@@ -148,6 +148,10 @@ impl Messaging {
         loop {
             let refuses_until = entrant.session.turn.lock().refuses_until;
             if let Some(until) = refuses_until.filter(|until| *until > Instant::now()) {
+                // Its pop would carry the reports, and leave the next job a write of its own.
+                if receive.reports.is_some() {
+                    return (entrant, Err(Problem::NoNewMessage));
+                }
                 entrant.rival.rest();
                 sleep_until(until.min(end)).await;
             }
@@ -161,10 +165,13 @@ impl Messaging {
                 Err(problem) => Err(problem),
             };
             let is_refused = result.as_ref().is_err_and(is_temporary);
-            if !is_refused || Instant::now() >= end {
+            let is_over = Instant::now() >= end;
+            if is_refused && (!is_over || receive.reports.is_some()) {
+                entrant.session.turn.lock().refuses_until = Some(Instant::now() + SET_ASIDE);
+            }
+            if !is_refused || is_over {
                 return (entrant, result);
             }
-            entrant.session.turn.lock().refuses_until = Some(Instant::now() + SET_ASIDE);
         }
     }
 }

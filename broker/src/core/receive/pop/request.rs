@@ -44,6 +44,9 @@ pub struct Pop {
     pub client_id: Option<String>,
     /// Identifies the request. A client that repeats it gets the same messages as the same attempt.
     pub attempt_id: Option<String>,
+    /// Whether the leases begin as confirmed, which saves their sidecar a write. Their client must
+    /// repeat a request that has no response, or they would be renewed although nobody has them.
+    pub confirms: bool,
     /// The client's subscribed topics, sorted and comma-separated, if its sidecar reports them.
     pub subscribed_topics: Option<String>,
     /// Whether the client chose the invisible duration itself.

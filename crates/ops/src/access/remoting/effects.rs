@@ -88,6 +88,7 @@ const WORK: &[i32] = &[
     // Sidecars
     SEND_ONCE,
     REPORT_JOBS,
+    REPORT_AND_POP,
     WRITE_OUTPUT,
     JOIN_CHILDREN,
     CONFIRM_DELIVERIES,

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::{Commit, CommitResult, Committed};
@@ -76,6 +77,8 @@ struct QueueState {
     awaited: bool,
     /// True from a [`CommitQueue::wake`] until the next wait.
     woken: bool,
+    /// The threads that have a [`Gathering`].
+    gatherers: Vec<ThreadId>,
 }
 
 impl QueueState {
@@ -94,6 +97,22 @@ pub(crate) struct CommitQueue {
     bell: Option<Arc<Notify>>,
     /// The size of all batches that are submitted and not yet complete.
     pending_bytes: AtomicU64,
+}
+
+/// While it lives, the batches of its thread do not wake the committer.
+pub(crate) struct Gathering<'a> {
+    queue: &'a CommitQueue,
+    thread: ThreadId,
+}
+
+impl Drop for Gathering<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queue.state.lock();
+        state.gatherers.retain(|thread| *thread != self.thread);
+        if state.has_work() {
+            self.queue.announce_work(state);
+        }
+    }
 }
 
 impl CommitQueue {
@@ -148,6 +167,20 @@ impl CommitQueue {
         let (answer, commit) = Commit::pending();
         put(&mut state, answer);
         state.awaited |= haste == Haste::Awaited;
+        if state.gatherers.is_empty() || !state.gatherers.contains(&thread::current().id()) {
+            self.announce_work(state);
+        }
+        commit
+    }
+
+    /// Lets the next batches of this thread reach the committer together.
+    pub(crate) fn gather(&self) -> Gathering<'_> {
+        let thread = thread::current().id();
+        self.state.lock().gatherers.push(thread);
+        Gathering { queue: self, thread }
+    }
+
+    fn announce_work(&self, mut state: MutexGuard<'_, QueueState>) {
         let wake = (state.awaited || !state.dozing) && std::mem::take(&mut state.asleep);
         drop(state);
         if wake {
@@ -156,7 +189,6 @@ impl CommitQueue {
         if let Some(bell) = &self.bell {
             bell.notify_one();
         }
-        commit
     }
 
     /// Takes all queued work without blocking.
@@ -280,6 +312,24 @@ impl CommitQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_gathering_delays_only_the_wake_up_for_its_own_thread() {
+        let queue = CommitQueue::default();
+        let submit = || drop(queue.submit(Batch::new().finish(1 << 20).unwrap(), Haste::Awaited));
+        queue.state.lock().asleep = true;
+        let gathering = queue.gather();
+        submit();
+        submit();
+        assert!(queue.state.lock().asleep);
+        drop(gathering);
+        assert!(!queue.state.lock().asleep);
+
+        queue.state.lock().asleep = true;
+        let _gathering = queue.gather();
+        thread::scope(|scope| scope.spawn(submit).join().unwrap());
+        assert!(!queue.state.lock().asleep);
+    }
 
     #[tokio::test]
     async fn a_barrier_fails_once_the_store_has_failed() {

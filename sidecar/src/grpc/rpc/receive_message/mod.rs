@@ -105,6 +105,7 @@ async fn read(
         runs_past_failures: caller.go && kind == ClientType::PushConsumer,
         intake: caller.intake,
         rival: None,
+        reports: None,
     };
     Ok((permit, receive))
 }

@@ -1,0 +1,51 @@
+//! A pop that carries the reports of its worker, so that the broker needs one write for both.
+
+use std::sync::Arc;
+
+use waybill_protocol::internal::next_jobs::{REPORT_ANSWERS, REPORTED_GROUP, REPORTED_TOPIC};
+use waybill_protocol::remoting::codes::{own, response};
+
+use super::pop::PopAnswer;
+use crate::backend::broker_features::Feature;
+use crate::backend::error::BackendError;
+use crate::backend::service::MessageService;
+use crate::backend::state::pending_reports::{CarriedReports, ReportRequest};
+use crate::backend::types::PopRequest;
+
+impl MessageService {
+    /// Pops at the broker of the reports, without a wait. Cancellation safe.
+    pub(crate) async fn pop_after(
+        &self,
+        reports: CarriedReports,
+        request: Arc<PopRequest>,
+    ) -> PopAnswer {
+        let service = self.clone();
+        let asked = Arc::clone(&request);
+        self.detached(&request, async move { service.report_and_pop(reports, &asked).await }).await
+    }
+
+    async fn report_and_pop(&self, reports: CarriedReports, request: &PopRequest) -> PopAnswer {
+        let ReportRequest { broker, group, topic, body } = reports.request();
+        let broker = broker.clone();
+        let mut command = self.pop_command(request, None).with_body(body.clone());
+        command.code = own::REPORT_AND_POP;
+        command.ext.set(REPORTED_GROUP, group);
+        command.ext.set(REPORTED_TOPIC, topic);
+        let answer = self.call(&broker, &request.topic, command, self.pop_timeout(request)).await?;
+        if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
+            self.record_max_entries(&broker, Feature::ReportAndPop, 0);
+            // After the end of the receive, a pop could take the jobs of its repeat.
+            if !reports.finish(None, None).await {
+                return Err(BackendError::Timeout);
+            }
+            return Box::pin(self.pop_from(&broker, request, None)).await?;
+        }
+        let answers = answer.ext.get(REPORT_ANSWERS).map(str::to_owned);
+        let popped = self.read_pop(&broker, request, answer);
+        let first = popped.as_ref().ok().and_then(|popped| popped.messages.first());
+        let pop_time = first.map(|message| message.handle.pop_time);
+        // The sidecar's tables must lose the finished jobs before they admit the next.
+        reports.finish(answers, pop_time).await;
+        popped
+    }
+}
