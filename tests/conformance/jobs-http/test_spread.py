@@ -81,6 +81,14 @@ def test_plain_sends_pass_a_frozen_broker_and_are_stored_once(cluster: Homes) ->
     assert queue.counts() == {"waiting": 31}
 
 
+def test_a_queue_is_full_only_once_all_its_brokers_are(cluster: Homes) -> None:
+    queue = JobQueue(cluster, "q", maxUnfinished=3)
+    for number in range(9):
+        assert codes(send_as_library(queue, {"messageId": f"job-{number}"})) == ["OK"]
+    assert queue.sidecar.call(queue.messages, {"body": "x"}, 503)["error"]["reason"] == "QUEUE_FULL"
+    assert queue.counts() == {"waiting": 9}
+
+
 def test_a_unique_key_is_not_doubled(cluster: Homes) -> None:
     queue = JobQueue(cluster, "q")
     keyed = [{"uniqueKey": f"key-{number}"} for number in range(30)]

@@ -55,8 +55,8 @@ impl MessageService {
     /// Stores messages in their message group's queue, or else in the next queue in round-robin
     /// order.
     ///
-    /// Round robin skips unreachable and read-only brokers. A rejection that suggests an outdated
-    /// route is retried once if the route has changed.
+    /// Round robin skips unreachable and read-only brokers, and those at which the topic is full. A
+    /// rejection that suggests an outdated route is retried once if the route has changed.
     ///
     /// # Errors
     /// `TopicNotFound`, `NoPermission` (no writable queue), `Illegal` (content rejected) or a
@@ -135,6 +135,7 @@ impl MessageService {
         };
         let mut passed_over: HashSet<&str> = HashSet::new();
         let mut failure = BackendError::Unavailable("no broker".to_owned());
+        let mut full = None;
         // Another broker is quicker than waiting for the next owner of a log, or for a slow disk.
         // But it may not recognise a repeat, so a message stays with a home that still answers.
         let is_held_up = |queue: &WriteQueue| {
@@ -147,6 +148,10 @@ impl MessageService {
         // Those brokers get their turn in a second round.
         for step in 0..2 * queues.len() {
             let Some(queue) = queues.get(first.wrapping_add(step) % queues.len()) else { break };
+            // A sender is told at once that the topic is full, and not after a broker's outage.
+            if step >= queues.len() && full.is_some() {
+                break;
+            }
             if passed_over.contains(queue.broker_name.as_str()) {
                 continue;
             }
@@ -178,6 +183,14 @@ impl MessageService {
                     passed_over.insert(&queue.broker_name);
                     failure = refusal;
                 }
+                // Each broker bounds its own part of the topic, and this one has stored nothing.
+                // Elsewhere, a message with a home might be missed by its repeat.
+                Ok(Err(refusal @ BackendError::TopicFull(_)))
+                    if group.is_none() && home.is_none() =>
+                {
+                    passed_over.insert(&queue.broker_name);
+                    full = Some(refusal);
+                }
                 Err(no_response) => {
                     // Any other send may have waited for the broker's question to a silent one.
                     if route.brokers.len() > 1 && home.is_none() && command.code != own::SEND_ONCE {
@@ -188,7 +201,7 @@ impl MessageService {
                 Ok(answer) => return answer,
             }
         }
-        Err(failure)
+        Err(full.unwrap_or(failure))
     }
 
     async fn send_to(
