@@ -10,6 +10,8 @@ pub(crate) struct PeerList {
     pub(crate) sources: BTreeSet<String>,
     /// Addresses by the name of the broker.
     pub(crate) brokers: BTreeMap<String, String>,
+    /// The configured address at which the broker has last found itself.
+    pub(crate) own_source: Option<String>,
     /// The number of addresses at which no broker was found.
     pub(crate) missing: usize,
     /// Set if a broker is missing: the time at which to look for it again.

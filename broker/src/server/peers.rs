@@ -200,10 +200,15 @@ async fn current(broker: &Broker, failed: Option<&Arc<PeerList>>) -> Arc<PeerLis
     {
         return Arc::clone(list);
     }
-    Arc::clone(known.insert(Arc::new(look_up(broker, sources).await)))
+    let own_source = known.as_ref().and_then(|list| list.own_source.clone());
+    Arc::clone(known.insert(Arc::new(look_up(broker, sources, own_source).await)))
 }
 
-async fn look_up(broker: &Broker, sources: BTreeSet<String>) -> PeerList {
+async fn look_up(
+    broker: &Broker,
+    sources: BTreeSet<String>,
+    mut own_source: Option<String>,
+) -> PeerList {
     let (began, code) = (Instant::now(), request::GET_BROKER_CLUSTER_INFO);
     let calls = sources.iter().map(|at| broker.cluster.call(at, Command::request(code), TIMEOUT));
     let mut results = join_all(calls).await;
@@ -211,6 +216,11 @@ async fn look_up(broker: &Broker, sources: BTreeSet<String>) -> PeerList {
     let mut brokers = BTreeMap::new();
     for (source, result) in sources.iter().zip(results) {
         let Some(info) = result.ok().and_then(|it| it.json::<ClusterInfo>().ok()) else { continue };
+        if info.broker_addr_table.contains_key(broker.name()) {
+            own_source = Some(source.clone());
+        } else if own_source.as_ref() == Some(source) {
+            own_source = None;
+        }
         // A broker on a volume is where it responded, whatever address it gives to clients.
         let is_here = !broker.core().state.store().has_objects();
         for (name, data) in info.broker_addr_table {
@@ -220,10 +230,15 @@ async fn look_up(broker: &Broker, sources: BTreeSet<String>) -> PeerList {
             );
         }
     }
+    // Under load, the broker's own response can be late. It must not count as a further broker.
+    own_source = own_source.filter(|source| sources.contains(source));
+    if let Some(source) = &own_source {
+        brokers.insert(broker.name().to_owned(), source.clone());
+    }
     // Each process has one log of its own, whichever process responds for it.
     let retry_at =
         (brokers.len() < sources.len()).then(|| Instant::now() + began.elapsed() * PATIENCE);
     let missing = sources.len().saturating_sub(brokers.len());
     brokers.remove(broker.name());
-    PeerList { sources, brokers, missing, retry_at }
+    PeerList { sources, brokers, own_source, missing, retry_at }
 }
