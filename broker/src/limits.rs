@@ -102,7 +102,7 @@ pub const LEASE_LIST_MAX: usize = 10_000;
 pub const REDRIVE_SCAN_MAX: usize = 512;
 /// Bytes of dead letters read per REDRIVE_DEAD_LETTERS request.
 pub const REDRIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Messages per STORE_TRANSFERRED request. An interrupted transfer repeats at most this many.
+/// Messages per STORE_TRANSFERRED request. An interrupted transfer holds back this many.
 pub const TRANSFER_MESSAGES_MAX: usize = 256;
 /// Message bytes per STORE_TRANSFERRED request. The first message is always sent.
 pub const TRANSFER_BYTES_MAX: usize = 4 * 1024 * 1024;

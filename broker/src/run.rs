@@ -130,6 +130,7 @@ impl Broker {
                 self.run_schedules(),
                 self.watch_joins(),
                 self.run_homes(),
+                self.watch_shipments(),
                 self.share_logs(),
                 self.run_retention(),
                 self.watch_retry_topics(),

@@ -52,7 +52,9 @@ pub use manage::Manager;
 pub(crate) use manage::cancel::JobSelector;
 pub use manage::redrive::Redrive;
 pub use manage::reset::{Reset, ResetTo};
-pub(crate) use manage::transfer::{TAKES_EXTRAS, TAKES_RESTS};
+pub(crate) use manage::transfer::{
+    CLOSES, RECEIPT, Receipt, SENDER_LOG, TAKES_EXTRAS, TAKES_RESTS,
+};
 pub(crate) use open::store_options;
 pub use receive::Receiver;
 pub use receive::cluster::ClusterView;

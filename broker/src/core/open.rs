@@ -132,6 +132,7 @@ impl Core {
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
+        core.manage.restore_doubts()?;
         for copy in &mut stranded {
             copy.lease.own_attempts = core.state.own_attempts(copy.job);
         }

@@ -11,8 +11,8 @@
 //! | `user/`, access key | a `UserRecord` as JSON. Versions that do not know it reject that user. |
 //!
 //! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`], [`super::end`],
-//! [`super::mark`], [`super::schedule`], [`super::home`], [`super::deleted_queue`] and
-//! [`super::stranded`] have further rows of this keyspace.
+//! [`super::mark`], [`super::schedule`], [`super::home`], [`super::deleted_queue`],
+//! [`super::shipment`] and [`super::stranded`] have further rows of this keyspace.
 
 use std::collections::BTreeMap;
 

@@ -29,6 +29,7 @@ pub(crate) mod output;
 pub(crate) mod redriven;
 pub(crate) mod schedule;
 mod settings;
+pub(crate) mod shipment;
 pub(crate) mod stranded;
 pub mod topic;
 pub(crate) mod undue;

@@ -32,6 +32,7 @@ mod remoting;
 mod requests;
 mod retention;
 mod schedules;
+mod shipments;
 mod snoozed;
 mod support;
 mod tls;

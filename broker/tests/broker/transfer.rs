@@ -1,6 +1,7 @@
 //! A draining broker moves its unfinished messages to another.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
@@ -31,6 +32,12 @@ enum Fault {
     Unanswered,
     /// The target answers like one of 0.4.0, which knows neither rests nor joins.
     Older,
+    /// The target is cut off during a shipment, which it has stored or not.
+    Fatal {
+        is_stored: bool,
+    },
+    /// The target answers no request.
+    Down,
 }
 
 /// Two brokers, and the network from the draining one to the other.
@@ -40,27 +47,53 @@ pub(crate) struct Pair {
     address: String,
     fault: Arc<Mutex<Fault>>,
     unanswered: Arc<Notify>,
+    /// The last shipment that was sent.
+    last: Arc<Mutex<Option<Command>>>,
+    /// Whether the target ignores the fields that ask for a receipt, as a released broker does.
+    lacks_receipts: Arc<AtomicBool>,
 }
 
 impl Pair {
-    async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let (target, listener) = (Rig::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let pair = Self {
             source: Rig::new(),
             address: listener.local_addr().unwrap().to_string(),
             fault: Arc::new(Mutex::new(Fault::None)),
             unanswered: Arc::default(),
+            last: Arc::default(),
+            lacks_receipts: Arc::default(),
             target,
         };
         let (broker, fault) = (pair.target.broker.clone(), pair.fault.clone());
         let unanswered = pair.unanswered.clone();
+        let last = pair.last.clone();
+        let lacks_receipts = pair.lacks_receipts.clone();
         tokio::spawn(async move {
             'connections: while let Ok((mut stream, _)) = listener.accept().await {
                 let mut read = BytesMut::new();
                 while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
-                    while let Ok(Some(asked)) = remoting::decode(&mut read, 1 << 24) {
-                        let is_older = *fault.lock() == Fault::Older;
-                        let fault = if asked.body.is_empty() { Fault::None } else { *fault.lock() };
+                    while let Ok(Some(mut asked)) = remoting::decode(&mut read, 1 << 24) {
+                        let present = *fault.lock();
+                        if present == Fault::Down {
+                            continue 'connections;
+                        }
+                        if lacks_receipts.load(Ordering::SeqCst) {
+                            asked = Command { ext: Command::request(0).ext, ..asked };
+                        }
+                        let is_older = present == Fault::Older;
+                        let is_shipment = !asked.body.is_empty();
+                        if is_shipment {
+                            *last.lock() = Some(asked.clone());
+                        }
+                        if is_shipment && let Fault::Fatal { is_stored } = present {
+                            if is_stored {
+                                broker.handle_boxed(&Peer::local(), asked).await.unwrap();
+                            }
+                            *fault.lock() = Fault::Down;
+                            continue 'connections;
+                        }
+                        let fault = if is_shipment { present } else { Fault::None };
                         if fault == Fault::Lost {
                             continue 'connections;
                         }
@@ -70,7 +103,7 @@ impl Pair {
                         }
                         if fault == Fault::Unanswered {
                             unanswered.notify_one();
-                            continue 'connections;
+                            continue;
                         }
                         let mut frame = BytesMut::new();
                         remoting::encode(&answer, &mut frame);
@@ -89,6 +122,27 @@ impl Pair {
 
     pub(crate) fn make_target_older(&self) {
         *self.fault.lock() = Fault::Older;
+        self.deny_receipts();
+    }
+
+    pub(crate) fn deny_receipts(&self) {
+        self.lacks_receipts.store(true, Ordering::SeqCst);
+    }
+
+    /// Cuts the target off during the next shipment, and returns that shipment.
+    pub(crate) async fn lose_target(&self, is_stored: bool) -> Command {
+        self.set_read_only(true);
+        *self.fault.lock() = Fault::Fatal { is_stored };
+        assert_ne!(self.source.call(self.request()).await.code, response::SUCCESS);
+        self.last.lock().take().unwrap()
+    }
+
+    pub(crate) fn reconnect(&self) {
+        *self.fault.lock() = Fault::None;
+    }
+
+    pub(crate) fn restart_source(self) -> Self {
+        Self { source: self.source.reopen(), ..self }
     }
 
     fn set_read_only(&self, is_read_only: bool) {
@@ -135,7 +189,6 @@ impl Pair {
     pub(crate) async fn during_a_shipment<T>(&self, work: impl Future<Output = T>) -> T {
         self.set_read_only(true);
         *self.fault.lock() = Fault::Unanswered;
-        // Unless it is polled, the transfer does not notice that its connection has closed.
         let mut transfer = Box::pin(self.source.call(self.request()));
         tokio::select! {
             biased;
@@ -147,7 +200,7 @@ impl Pair {
         result
     }
 
-    async fn group(&self, name: &str, is_ordered: bool, retries: i32) {
+    pub(crate) async fn group(&self, name: &str, is_ordered: bool, retries: i32) {
         let group = SubscriptionGroupConfig {
             group_name: name.into(),
             consume_message_orderly: is_ordered,
@@ -185,7 +238,7 @@ pub(crate) async fn scale_down(source: Rig, group: SubscriptionGroupConfig) -> R
     pair.target
 }
 
-async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) {
+pub(crate) async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) {
     let plain = Rig::send_command("t", id, None, id);
     let header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
     let mut header = SendMessageRequestHeader { sys_flag, ..header };
@@ -406,27 +459,6 @@ async fn unread_topics_and_dead_letters_move_once_and_for_all_groups() {
     assert_eq!(pair.target.drain_ids("g", "t").await, ["m0", "m1", "m2"]);
     pair.target.group("new").await;
     assert_eq!(pair.target.drain_ids("new", "unread").await, ["m0", "m1", "m2"]);
-}
-
-#[tokio::test]
-async fn a_crash_repeats_one_shipment_in_order_and_costs_no_attempt() {
-    let mut pair = Pair::new().await;
-    pair.group("g", false, 0).await;
-    let ids: Vec<String> = (0..300).map(|number| format!("m{number:03}")).collect();
-    let sends = ids.iter().map(|id| pair.source.send("t", id));
-    let offsets = futures::future::join_all(sends).await.into_iter().map(|sent| sent.queue_offset);
-    let ids = Vec::from_iter(std::collections::BTreeMap::from_iter(offsets.zip(ids)).into_values());
-    // The first restart finds the transfer's leases live, and the second expired.
-    pair = pair.crash_during_a_shipment().await.crash_during_a_shipment().await;
-    pair.source.clock.advance(HOUR_MS);
-    pair.source.broker.core().settle.end_last_attempts().await.unwrap();
-    assert_eq!(pair.transfer().await, 300);
-    assert!(pair.is_drained());
-    let mut received = Vec::new();
-    for _pop in 0..32 {
-        received.extend(pair.target.pop("g", "t", 32, HOUR_MS).await.iter().map(Got::id));
-    }
-    assert_eq!(received, [&ids[..256], &ids[..256], &ids].concat());
 }
 
 #[tokio::test]

@@ -204,13 +204,14 @@ impl Inspector {
             let deaths = property(&message, properties::HOLDER_DEATHS).unwrap_or(0);
             error = Some(unreported_failure(deaths, &JobNote::default()));
         }
+        let own = self.stored_status(&message, found.entry.position);
         Some(JobStatus {
             state: if has_expired { JobState::Expired } else { JobState::Failed },
             topic: origin::of_dead_letter(&message.properties, group)?,
             attempts: message.reconsume_times.unsigned_abs(),
-            ended_at: Some(message.store_timestamp),
+            ended_at: Some(own.stored_at),
             error,
-            ..self.stored_status(&message, found.entry.position)
+            ..own
         })
     }
 }

@@ -11,11 +11,11 @@ use waybill_protocol::message::{StoredMessage, peek_properties, properties};
 use waybill_store::{Keyspace, Location, QueueKey};
 
 use super::Inspector;
-use super::lookup::time_in_log;
 use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ends::{self, End, Job, JobFacts, JobSignals};
 use crate::core::ledger::MessageRef;
+use crate::core::state::first_stored;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::positions::Match;
 use crate::core::workers::SidecarLink;
@@ -213,7 +213,7 @@ impl Inspector {
             }
         };
         if let Some(dropped) = found.dropped.as_ref().filter(|it| is_job_of(query.group, it))
-            && let (JobName::Key(_), stored_ms) = (query.name, time_in_log(dropped))
+            && let (JobName::Key(_), stored_ms) = (query.name, first_stored::of_payload(dropped))
             && found.count() == 0
             && let id =
                 properties::get(peek_properties(dropped).unwrap_or_default(), properties::UNIQ_KEY)
@@ -321,7 +321,7 @@ impl Inspector {
             keys: keys.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect(),
             broker: self.state.config.load().broker_name.clone(),
             position: Some(position),
-            stored_at: message.store_timestamp,
+            stored_at: first_stored::of(&message.properties, message.store_timestamp),
             checkpoint: property(message, CHECKPOINT),
             ..JobStatus::default()
         }

@@ -34,7 +34,7 @@ impl Ledger {
         // A pull consumer may be working on any message of its queue.
         let queue = self.queues.get_mut(&args.queue).filter(|queue| !queue.is_claimed())?;
         let start = queue.progress.next;
-        let mut next = sweep_rows(queue, args, &self.leaving, reader, changes);
+        let mut next = sweep_rows(queue, args, &self.leaving.rows, reader, changes);
         if next.is_none() && !args.rows_only && sweep_unread(queue, args, reader) {
             next = Some(u64::MAX);
         }

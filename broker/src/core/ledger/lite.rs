@@ -27,7 +27,9 @@ impl Ledger {
         if self.ordered {
             // Positions keep the order. Message groups would only make rows look blocked.
             let leases: Vec<_> = self.iter().map(|(id, at, lease)| (id, at, *lease)).collect();
+            let leaving = self.leaving().to_vec();
             *self = Self::restore(false, self.progress().collect::<Vec<_>>(), leases);
+            self.add_leaving(&leaving);
         }
         let now = self.tick(now_ms);
         let queue = self.lite_queue();

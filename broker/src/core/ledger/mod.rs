@@ -17,7 +17,7 @@
 //! - `outage`: clients that return after they were cut off
 //! - `exhausted`, `expiry`: messages with no attempts or no time left
 //! - `sparse_lanes`: rows for the few waiting messages among finished ones
-//! - `transfer`: messages that move to another broker
+//! - `transfer`, `leaving`: messages that move to another broker
 //! - `lite`: leases whose messages the positions of a lite group choose
 //! - `queue`: the open rows, lanes and message groups of one queue
 //! - `census`, `views`: cached counts and partial reads for the console
@@ -44,6 +44,7 @@ mod followers;
 pub(in crate::core) mod health;
 mod isolation;
 mod lease;
+mod leaving;
 mod lite;
 pub(crate) mod outage;
 mod pick;
@@ -87,6 +88,7 @@ pub use types::*;
 
 use adoption::Completions;
 use isolation::ReservedHolder;
+use leaving::Leaving;
 use queue::Queue;
 use shares::Shares;
 
@@ -101,8 +103,7 @@ pub struct Ledger {
     has_expired: bool,
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
     groupless: Vec<(u32, u64)>,
-    /// The rows whose copies are on their way to another broker.
-    leaving: Vec<DeliveryRef>,
+    leaving: Leaving,
     reserved_holder: Option<ReservedHolder>,
     completions: Completions,
     shares: Option<Box<Shares>>,
@@ -122,7 +123,7 @@ impl Ledger {
             is_popped: false,
             has_expired: false,
             groupless,
-            leaving: Vec::new(),
+            leaving: Leaving::NONE,
             reserved_holder: None,
             completions: Completions::default(),
             shares: None,
@@ -516,6 +517,9 @@ impl Ledger {
     /// Returns the time, clamped to the valid range and kept monotonic.
     fn tick(&mut self, now_ms: i64) -> i64 {
         self.clock_ms = self.clock_ms.max(now_ms.clamp(0, MAX_MS));
+        if self.clock_ms >= self.leaving.due_ms {
+            self.prolong_leaving();
+        }
         self.clock_ms
     }
 

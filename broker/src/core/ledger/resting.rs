@@ -23,11 +23,11 @@ impl Ledger {
     pub(in crate::core) fn resting_rows(
         &self,
         now_ms: i64,
-        (queue, end): (u32, u64),
+        (id, end): (u32, u64),
         transfer_holder: u32,
         max: usize,
     ) -> Vec<(u64, Lease)> {
-        let Some(queue) = self.queues.get(&queue).filter(|queue| !queue.is_claimed()) else {
+        let Some(queue) = self.queues.get(&id).filter(|queue| !queue.is_claimed()) else {
             return Vec::new();
         };
         let offsets = queue.deadlines((now_ms + LEFT_MS_MIN + 1, 0)).map(|(_, offset)| offset);
@@ -36,7 +36,8 @@ impl Ledger {
             .filter(|(_, lease)| matches!(lease.state, LeaseState::Released(_)))
             .take(ROWS_MAX)
             .filter(|(offset, lease)| {
-                keeps_order(now_ms, (queue, end), (*offset, lease), transfer_holder)
+                !self.is_leaving(id, *offset)
+                    && keeps_order(now_ms, (queue, end), (*offset, lease), transfer_holder)
             })
             .take(max)
             .collect();

@@ -1,7 +1,7 @@
 //! Leases a group's unfinished messages for their transfer to another broker.
 //!
 //! - Messages are leased in offset order, and the lease counts as no attempt.
-//! - While its copy is on the way, a row is *leaving*, and accepts neither an ack nor a change.
+//! - While its copy is on the way, a row is [leaving](super::leaving).
 //! - A live row stays with its holder, and so does a queue that a pull consumer has claimed.
 //! - In ordered consumption, the rest of a live row's message group stays as well. Its first
 //!   message is leased but not returned. Otherwise a consumer would always get it first, and a busy
@@ -37,7 +37,7 @@ pub(in crate::core) struct TransferArgs<'a> {
     pub(in crate::core) rows_max: usize,
     /// Exhausted messages stay, to be dead-lettered.
     pub(in crate::core) max_attempts: u32,
-    /// The offsets of the rows that the target cannot take.
+    /// The offsets of the rows that the target cannot take, or that an earlier shipment still has.
     pub(in crate::core) staying: &'a BTreeSet<u64>,
 }
 
@@ -79,20 +79,6 @@ struct TransferScan<'a> {
 }
 
 impl Ledger {
-    /// Names the rows of the one shipment that is on its way, in place of the earlier ones.
-    pub(in crate::core) fn set_leaving(&mut self, rows: &[DeliveryRef]) {
-        self.leaving = rows.to_vec();
-    }
-
-    /// Returns whether another broker may have a job's copy, which no change here would reach.
-    #[inline]
-    pub(in crate::core) fn is_leaving(&self, queue: u32, offset: u64) -> bool {
-        !self.leaving.is_empty()
-            && self.get(queue, offset).is_some_and(|row| {
-                self.leaving.contains(&DeliveryRef { queue, offset, pop_time_ms: row.pop_time_ms })
-            })
-    }
-
     /// Returns the messages to transfer. The caller acknowledges or releases them.
     pub(in crate::core) fn lease_for_transfer(
         &mut self,
@@ -141,12 +127,14 @@ impl Ledger {
         waits: impl Fn(u64, i64) -> bool,
     ) {
         let args = TransferArgs { now_ms: self.tick(args.now_ms), ..args };
+        let leaving = &self.leaving.rows;
         let Some(queue) = self.queues.get_mut(&args.queue).filter(|it| !it.is_claimed()) else {
             return;
         };
         let rows = queue.rows(0..u64::MAX).take(WAITING_ROWS_MAX).filter(|(offset, lease)| {
             matches!(lease.state, LeaseState::Released(ReleaseCause::Snoozed))
                 && !lease.is_live(args.now_ms + EARLY_MS)
+                && !leaving.iter().any(|row| row.queue == args.queue && row.offset == *offset)
                 && waits(*offset, lease.pop_time_ms)
         });
         let rows = rows.take(args.scan_max);

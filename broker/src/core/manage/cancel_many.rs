@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
 use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::{SelectedJobs, SelectionCursor};
@@ -14,9 +15,9 @@ use super::Manager;
 use super::selection::{PAGE_MAX, count, queued_from};
 use crate::core::append::delay::deliver::readable;
 use crate::core::inspect::job_filter::Conditions;
-use crate::core::inspect::lookup::time_in_log;
 use crate::core::ledger::Ending;
 use crate::core::settle::outcome::ForcedEnd;
+use crate::core::state::first_stored;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::check_plain;
 use crate::core::state::queues::queues;
@@ -27,10 +28,9 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::rows::undue;
 
-/// The times that a page waits for jobs that are on their way to another broker.
-const SHIPMENT_WAITS: u32 = 30;
-/// All waits together stay below a sidecar's timeout.
-const SHIPMENT_PAUSE: Duration = Duration::from_millis(50);
+/// The time for which a page waits for jobs that are on their way to another broker. The waits of
+/// one request stay below a sidecar's timeout.
+const SHIPMENT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// A delayed message and its payload.
 pub(super) type DelayedJob = (ParkedMessage, Bytes);
@@ -73,9 +73,11 @@ impl Manager {
         if !selection.dry_run && page.jobs > 0 {
             self.state.store.admit(Admit::State)?;
             let of = self.state.open_group_topic(&group_info, &topic_info)?;
-            page.delayed = after_shipments(|| self.cancel_delayed(&of, &delayed)).await? as u64;
-            let ended =
-                after_shipments(|| self.settle.end_jobs(&of, &queued, ForcedEnd::Cancel)).await?;
+            page.delayed =
+                self.after_shipments(|| self.cancel_delayed(&of, &delayed)).await? as u64;
+            let ended = self
+                .after_shipments(|| self.settle.end_jobs(&of, &queued, ForcedEnd::Cancel))
+                .await?;
             page.jobs = page.delayed + ended as u64;
             tracing::info!(group, topic, jobs = page.jobs, "selected jobs were cancelled");
         }
@@ -163,22 +165,25 @@ impl Manager {
         *bytes += payload.as_ref().map_or(0, Bytes::len);
         Ok(payload.filter(|payload| conditions.matches(payload)))
     }
-}
 
-/// Repeats the cancellation of one page until each of its jobs has either left or stayed.
-///
-/// A transfer takes the oldest jobs, as the walk does, so a new walk would meet its next shipment.
-async fn after_shipments<F>(cancel: impl Fn() -> F) -> Result<usize, BrokerError>
-where
-    F: Future<Output = Result<usize, BrokerError>>,
-{
-    for _wait in 0..SHIPMENT_WAITS {
-        match cancel().await {
-            Err(BrokerError::Busy(_)) => tokio::time::sleep(SHIPMENT_PAUSE).await,
-            result => return result,
+    /// Repeats the cancellation of one page until each of its jobs has either left or stayed.
+    ///
+    /// A transfer takes the oldest jobs as well, so a new walk would meet its next shipment.
+    async fn after_shipments<F>(&self, cancel: impl Fn() -> F) -> Result<usize, BrokerError>
+    where
+        F: Future<Output = Result<usize, BrokerError>>,
+    {
+        let deadline = Instant::now() + SHIPMENT_WAIT;
+        loop {
+            let ended = self.shipment_ended.notified();
+            match cancel().await {
+                Err(BrokerError::Busy(_)) if Instant::now() < deadline => {
+                    let _last_try = timeout_at(deadline, ended).await;
+                }
+                result => return result,
+            }
         }
     }
-    cancel().await
 }
 
 pub(super) fn moving() -> BrokerError {
@@ -219,7 +224,7 @@ impl<'a> Walk<'a> {
         let is_timely = |payload: &Bytes| {
             state != JobState::Scheduled
                 || !self.conditions.has_times()
-                || self.conditions.matches_time(time_in_log(payload))
+                || self.conditions.matches_time(first_stored::of_payload(payload))
         };
         let read = read.filter(is_timely);
         Ok(read.inspect(|payload| count(&mut self.page, payload)))

@@ -31,6 +31,8 @@ impl Manager {
     /// # Errors
     /// [`BrokerError::TopicNotEmpty`], or the store rejects writes.
     pub async fn delete_empty_topic(&self, name: &str) -> Result<(), BrokerError> {
+        // The delayed messages of a shipment count only once they are committed.
+        let _no_arrival = self.pause_arrivals().await?;
         self.delete_topic_if(name, true).await
     }
 

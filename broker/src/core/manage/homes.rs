@@ -79,6 +79,8 @@ impl Manager {
         queue: &str,
         version: u64,
     ) -> Result<bool, BrokerError> {
+        // A shipment that has not seen the new placement may still bring jobs.
+        drop(self.pause_arrivals().await?);
         // A redrive takes a job back to a topic that the first look has passed.
         for _look in 0..2 {
             if !self.is_handed_over(queue).await? {

@@ -49,6 +49,11 @@ pub struct Manager {
     retention: Arc<Retainer>,
     /// Locked for the whole of a transfer, before any other lock.
     transferring: tokio::sync::Mutex<()>,
+    /// Locked while a shipment of another broker is stored, before any other lock.
+    arriving: tokio::sync::Mutex<()>,
+    /// Wakes all that wait for the originals of a shipment to leave or to stay.
+    shipment_ended: tokio::sync::Notify,
+    doubts: transfer::Doubts,
     sent_extras: transfer::SentExtras,
     output: output::Output,
 }
@@ -70,6 +75,9 @@ impl Manager {
             inspect: Arc::clone(inspect),
             retention: Arc::clone(retention),
             transferring: tokio::sync::Mutex::default(),
+            arriving: tokio::sync::Mutex::default(),
+            shipment_ended: tokio::sync::Notify::new(),
+            doubts: transfer::Doubts::default(),
             sent_extras: transfer::SentExtras::default(),
             output: output::Output::default(),
         }

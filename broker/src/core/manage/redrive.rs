@@ -160,6 +160,9 @@ impl Manager {
             answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
             return Ok(answer);
         };
+        for queue in 0..queues(&dead) {
+            self.check_front(QueueKey { topic: dead.id, queue })?;
+        }
         self.state.store.admit(Admit::Append)?;
         claims.iter_mut().for_each(|claim| claim.pending_in = Some(self.state.store.clone()));
         let (commit, arrivals) = {
@@ -437,6 +440,7 @@ fn restore_message(mut message: StoredMessage, group: &str, topic: &TopicInfo) -
         waybill_protocol::job::CAUSE,
         properties::ORIGIN_MESSAGE_ID,
         properties::MAX_RECONSUME_TIMES,
+        properties::FIRST_STORED,
     ] {
         properties::remove(&mut message.properties, name);
     }

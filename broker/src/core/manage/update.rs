@@ -228,7 +228,9 @@ impl Manager {
             let leases: Vec<_> =
                 ledger.iter().map(|(queue, offset, lease)| (queue, offset, *lease)).collect();
             let lanes: Vec<_> = ledger.lane_rows().collect();
+            let leaving = ledger.leaving().to_vec();
             *ledger = Ledger::restore(ordered, progress, leases);
+            ledger.add_leaving(&leaving);
             ledger.restore_lanes(lanes);
             drop(ledger);
             group_topic.waiters.wake_each_queue();

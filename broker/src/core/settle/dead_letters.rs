@@ -125,6 +125,7 @@ impl Settler {
         // topic.
         message.sys_flag &= !sys_flag::FOR_ONE_GROUP;
         properties::remove(&mut message.properties, properties::ORIGIN_GROUP);
+        properties::remove(&mut message.properties, properties::FIRST_STORED);
         leave_window(&mut message.properties);
         let mut raw = message.properties.clone();
         record_origin(&mut raw, &origin_topic, &offset_id);

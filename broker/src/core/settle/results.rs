@@ -17,6 +17,7 @@ use super::Settler;
 use crate::core::append::send::{EncodedMessage, encode, own_message};
 use crate::core::ends::{OUTCOMES_PROPERTY, keeps_results};
 use crate::core::state::create::topic_config;
+use crate::core::state::first_stored;
 use crate::core::state::job_message::add_if_it_fits;
 use crate::core::state::joins::Hint;
 use crate::error::BrokerError;
@@ -122,7 +123,8 @@ impl Settler {
             properties::add(&mut raw, FIRST_TOPIC, sources.first);
         }
         properties::add(&mut raw, results::ATTEMPTS, number.format(end.attempts));
-        properties::add(&mut raw, results::STORED_AT, number.format(job.store_timestamp));
+        let stored_ms = first_stored::of(&job.properties, job.store_timestamp);
+        properties::add(&mut raw, results::STORED_AT, number.format(stored_ms));
         add_if_it_fits(&mut raw, results::STARTED_AT, started);
         add_if_it_fits(&mut raw, CANCELLATION, &key_text(&end.cancellation));
         let mut keys = key_of_id(&job_id);

@@ -14,7 +14,7 @@
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`, `function_stats`, `function_table`, `counters`: outcomes and times
 //! - `job_index`: the index of jobs by tenant, function and cause
-//! - `notes`, `undue`, `journal`, `group_copies`: facts about single messages
+//! - `notes`, `undue`, `journal`, `group_copies`, `first_stored`: facts about single messages
 //! - `joins`: the jobs that wait for their children
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
@@ -31,6 +31,7 @@ mod exits;
 pub(crate) mod expired;
 pub(crate) mod fairness;
 pub(crate) mod filter;
+pub(crate) mod first_stored;
 pub(crate) mod floor;
 mod function_stats;
 pub(crate) mod function_table;

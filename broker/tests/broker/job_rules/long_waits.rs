@@ -22,6 +22,14 @@ async fn pair(settings: serde_json::Value) -> Pair {
     pair
 }
 
+/// Returns brokers with the job queue "t", whose job "a" waits at the source for a retry.
+pub(crate) async fn pair_with_retry(delay_ms: i64) -> Pair {
+    let pair = pair(json!({})).await;
+    send(&pair.source, "a", &[]).await;
+    end_next(&pair.source, JobOutcome::Retry { delay_ms: Some(delay_ms) }).await;
+    pair
+}
+
 /// An order key has one message queue, which the sender chooses.
 async fn send_in_order(rig: &Rig, id: &str, key: &str) {
     let mut send = Rig::send_command("t", id, None, id);
@@ -140,9 +148,11 @@ async fn a_cancel_is_refused_while_it_would_miss_the_copy() {
         let request = about_t(own::CANCEL_MESSAGE, &[("messageId", "a")]);
         let answer = pair.during_a_shipment(pair.source.call(request.clone())).await;
         assert_eq!(answer.code, response::SYSTEM_BUSY, "{is_snoozed}");
-        // A sidecar cancels a job on each broker that has it.
+        let answer = pair.source.call(request.clone()).await;
+        assert_eq!(answer.code, response::SYSTEM_BUSY, "the shipment is in doubt");
+        pair.transfer().await;
+        pair.target.ok(request).await;
         for rig in [&pair.source, &pair.target] {
-            rig.ok(request.clone()).await;
             rig.clock.advance(YEAR + MINUTE);
             assert!(next(rig).await.is_none());
         }
@@ -152,6 +162,7 @@ async fn a_cancel_is_refused_while_it_would_miss_the_copy() {
 #[tokio::test]
 async fn a_cancel_of_many_jobs_waits_for_a_shipment() {
     let pair = pair(json!({})).await;
+    pair.deny_receipts();
     send(&pair.source, "a", &[]).await;
     let mut cancel = Box::pin(async {
         let mut selection = JobSelection::default();
@@ -170,7 +181,7 @@ async fn a_cancel_of_many_jobs_waits_for_a_shipment() {
         tokio::time::timeout(std::time::Duration::from_millis(100), &mut cancel).await.ok()
     };
     assert_eq!(pair.during_a_shipment(start).await, None);
-    // The shipment was never confirmed, so the job is the old broker's again.
+    // Such a target can never confirm the shipment, so the job is the old broker's again.
     assert_eq!(cancel.await, 1);
 }
 
@@ -196,8 +207,9 @@ async fn a_job_does_not_expire_at_its_old_broker_while_its_copy_is_on_the_way() 
     };
     assert_eq!(pair.during_a_shipment(sweep(&pair.source)).await, 0);
     assert_eq!(sweep(&pair.target).await, 1);
-    // The shipment was never confirmed, so the job is the old broker's again.
-    assert_eq!(sweep(&pair.source).await, 1);
+    assert_eq!(sweep(&pair.source).await, 0, "the shipment is in doubt");
+    assert_eq!(pair.transfer().await, 0);
+    assert!(pair.is_drained());
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ mod expiry;
 mod functions;
 mod holds;
 mod job_queue;
-mod long_waits;
+pub(crate) mod long_waits;
 mod own_settings;
 mod searches;
 mod selections;

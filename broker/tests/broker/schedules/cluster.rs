@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -24,6 +25,8 @@ struct Network {
     brokers: Mutex<BTreeMap<String, Arc<Broker>>>,
     /// The address of a broker that knows no identities of logs, like one of 0.4.0.
     older: Mutex<Option<&'static str>>,
+    /// Whether the next broker that stores a shipment is lost before its response.
+    loses_receiver: AtomicBool,
 }
 
 #[async_trait::async_trait]
@@ -40,7 +43,13 @@ impl Transport for Network {
         let broker = self.brokers.lock().get(address.trim_end_matches(":1")).cloned();
         let broker = broker.ok_or(TransportError::Timeout)?;
         tokio::task::yield_now().await;
-        Ok(broker.handle_boxed(&Peer::local(), request).await.unwrap())
+        let is_shipment = request.code == own::STORE_TRANSFERRED && !request.body.is_empty();
+        let answer = broker.handle_boxed(&Peer::local(), request).await.unwrap();
+        if is_shipment && self.loses_receiver.swap(false, Ordering::SeqCst) {
+            self.brokers.lock().remove(address.trim_end_matches(":1"));
+            return Err(TransportError::Timeout);
+        }
+        Ok(answer)
     }
 
     async fn oneway(
@@ -94,7 +103,11 @@ impl Cluster {
         *self.network.older.lock() = address;
     }
 
-    fn set_reachable(&self, number: usize, is_reachable: bool) {
+    pub(crate) fn lose_with_next_shipment(&self) {
+        self.network.loses_receiver.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_reachable(&self, number: usize, is_reachable: bool) {
         let mut brokers = self.network.brokers.lock();
         brokers.remove(NAMES[number]);
         if is_reachable {
@@ -102,7 +115,7 @@ impl Cluster {
         }
     }
 
-    fn configure(&self, number: usize, change: impl FnOnce(&mut BrokerConfig)) {
+    pub(crate) fn configure(&self, number: usize, change: impl FnOnce(&mut BrokerConfig)) {
         let broker = &self.rigs[number].broker;
         let mut config = broker.config().clone();
         change(&mut config);

@@ -155,6 +155,8 @@ names! {
     DEDUP_SINCE = "__DEDUP_SINCE" reserved,
     /// The hash of the user who can still withdraw the message. A Waybill extension.
     DEDUP_SENDER = "__DEDUP_SENDER" reserved,
+    /// The times at which a transferred message was first and last stored. A Waybill extension.
+    FIRST_STORED = "__FIRST_STORED" reserved,
     /// The lite topic.
     LITE_TOPIC = "__LITE_TOPIC" reserved,
     /// The priority.

@@ -141,6 +141,12 @@ impl Appender {
         BorrowedRows { appender: self, rows: self.claim_delayed(rows) }
     }
 
+    /// Returns claimed rows, each given as due time and position, to the timer.
+    pub(in crate::core) fn release_claim(&self, rows: &[(u64, u64)]) {
+        let mut timer = self.delays.timer.lock();
+        rows.iter().for_each(|&(time_ms, position)| timer.recalled(position, Some(time_ms)));
+    }
+
     /// Durably removes claimed rows, or returns them to the timer.
     pub(in crate::core) async fn end_claim(
         &self,

@@ -83,6 +83,11 @@ impl Lease {
         Self(LeaseRecord { own_attempts, ..self.0 })
     }
 
+    /// Moves the deadline, and counts that as no change.
+    pub(super) fn with_deadline(self, deadline_ms: i64) -> Self {
+        Self(LeaseRecord { invisible_ms: deadline_ms - self.pop_time_ms, ..self.0 })
+    }
+
     /// Gives a new delivery another number.
     pub(super) fn with_attempts(self, attempts: u32) -> Self {
         Self(LeaseRecord { attempts: attempts.min(MAX_COUNT), ..self.0 })

@@ -11,6 +11,7 @@ use crate::core::append::deduplication::copies::keep_window;
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
 use crate::core::manage::Manager;
+use crate::core::state::first_stored;
 use crate::core::state::job_message::set_if_it_fits;
 use crate::core::state::queues::current_queue;
 use crate::core::state::record::record_changes;
@@ -48,8 +49,12 @@ impl Manager {
         self.append.count_transferred(body.len() as u64);
         let Shipment { destination, messages } = Shipment::decode(body)
             .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
-        let Destination { topic, queue, group, mut notes, are_records, rests, extra } = destination;
+        let Destination { topic, queue, group, mut notes, are_records, rests, extra, ticket } =
+            destination;
         let name = topic.topic_name.clone();
+        // Until the commit, nobody may close the shipment, or remove its topic for being empty.
+        let _alone = self.pause_arrivals().await?;
+        let receipt = self.accept_ticket(ticket.as_ref())?;
         self.state.check_home(&queue_of(&name))?;
         let topic = match self.state.catalog.topic(&name) {
             Some(topic) => topic,
@@ -71,7 +76,7 @@ impl Manager {
                 Extra::Output => self.store_moved_output(group, &topic, payloads).await?,
                 Extra::Ids { salt } => self.store_moved_ids(&name, salt, payloads).await?,
             }
-            return self.state.check_home(&name).map(|()| true);
+            return Ok(true);
         }
         let key = QueueKey { topic: topic.id, queue: current_queue(&topic, queue) };
         check_queue(&topic, key.queue)?;
@@ -95,9 +100,9 @@ impl Manager {
                     copies: &copies,
                     rests: &rests,
                     notes: &notes,
+                    receipt: &receipt,
                 };
-                let is_taken = self.store_resting(&shipped).await?;
-                return self.state.check_home(&name).map(|()| is_taken);
+                return self.store_resting(&shipped).await;
             }
         }
         let queues = self.state.topic_queues(topic.id);
@@ -137,17 +142,14 @@ impl Manager {
                 }
                 *next += 1;
             }
+            receipt.add_to(&mut batch);
             self.state.store.submit(batch)
         };
         commit.await?;
         self.append.note_delayed(&topic, copies.iter().filter_map(|(due_ms, _)| *due_ms));
         self.state.announce_lite(topic.id);
         queues.arrived(key.queue);
-        // The queue may have got another home meanwhile, and this part may count as handed over.
-        self.state.check_home(&queue_of(&name))?;
-        // `delete_empty_topic` sees a delayed message only once it is committed.
-        let _no_deletion = counter.lock();
-        self.append.check_not_deleted(&topic, &name).map(|()| true)
+        Ok(true)
     }
 
     fn local_copy(
@@ -169,7 +171,7 @@ impl Manager {
         }
         // This reads the original's time and flags.
         keep_window(&mut message);
-        message.store_timestamp = self.state.date();
+        first_stored::keep(&mut message, self.state.date());
         message.store_host = self.state.store_host();
         if group.is_some() {
             message.sys_flag |= sys_flag::FOR_ONE_GROUP;

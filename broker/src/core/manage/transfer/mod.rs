@@ -3,8 +3,12 @@
 //!
 //! - `scope`: chooses the topics
 //! - `outgoing`: finds the messages, sends them and ends them here
+//! - `delayed`: the same for delayed messages
 //! - `calls`: the requests for that
+//! - `departure`: holds the originals of a shipment until its outcome is known
+//! - `doubts`: the shipments whose outcome a failure has hidden
 //! - `incoming`: stores them at the other broker
+//! - `receipts`: that broker's record of what it has stored
 //! - `joins`: sends the joins of a job ahead of it
 //! - `output`: both sides for the text that jobs have written, which also goes ahead of them
 //! - `ids`: both sides for the chosen ids whose results are gone
@@ -13,8 +17,9 @@
 //! - `readers`: the groups that get copies
 //!
 //! # Rules
-//! - A message ends here only after the other broker has committed it. An interruption in between
-//!   repeats one [`Shipment`], and loses nothing.
+//! - A message ends here only after the other broker has committed it. After an interruption in
+//!   between, it is neither delivered nor sent again until that broker has said whether it has it.
+//!   A broker without receipts cannot say so, and may get one [`Shipment`] twice.
 //! - A job can be neither cancelled nor retried during its shipment, as that would miss the copy.
 //! - Each group gets its own copies of the messages that it has not finished. Delayed messages, and
 //!   those of topics that no group reads, are for all groups.
@@ -26,6 +31,9 @@
 //!   A parent that waits for its children also keeps its condition.
 
 mod calls;
+mod delayed;
+mod departure;
+mod doubts;
 mod ids;
 mod incoming;
 mod joins;
@@ -33,6 +41,7 @@ mod lite;
 mod outgoing;
 mod output;
 mod readers;
+mod receipts;
 mod resting;
 mod scope;
 
@@ -43,9 +52,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
+pub(super) use self::doubts::Doubts;
 pub(crate) use self::joins::JoinShipment;
+use self::receipts::Ticket;
+pub(crate) use self::receipts::{CLOSES, RECEIPT, Receipt, SENDER_LOG};
 use crate::core::ledger::Rest;
-use crate::core::state::group_topic::GroupTopic;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;
@@ -82,15 +93,6 @@ enum Extra {
     },
 }
 
-/// Frees the leaving rows of a ledger, however their shipment ends. Its drop locks the ledger.
-struct Departure<'a>(&'a GroupTopic);
-
-impl Drop for Departure<'_> {
-    fn drop(&mut self) {
-        self.0.ledger.lock().ledger.set_leaving(&[]);
-    }
-}
-
 /// The destination of a shipment. A missing topic or group is created with these settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Destination {
@@ -110,6 +112,9 @@ struct Destination {
     /// Set if the messages are no jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     extra: Option<Extra>,
+    /// Set if the receiver keeps receipts, and a repeat would double the messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ticket: Option<Ticket>,
 }
 
 impl Destination {
@@ -123,6 +128,7 @@ impl Destination {
             are_records: false,
             rests: Vec::new(),
             extra: None,
+            ticket: None,
         }
     }
 }

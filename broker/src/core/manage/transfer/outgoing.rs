@@ -1,6 +1,6 @@
 //! Finds a draining broker's messages, sends them to other brokers and ends them here.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,16 +15,15 @@ use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, is_system_topic};
 
-use super::calls::{call, confirms, request_from};
+use super::calls::{call, close, confirms, probe, request_from};
+use super::departure::Departure;
 use super::{
-    Departure, Destination, JoinShipment, Shipment, TAKES_EXTRAS, TAKES_RESTS, TRANSFER_HOLDER,
+    Destination, JoinShipment, Receipt, Shipment, TAKES_EXTRAS, TAKES_RESTS, TRANSFER_HOLDER,
 };
-use crate::core::append::delay::deliver::readable;
 use crate::core::ends::Job;
-use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
+use crate::core::ledger::{DeliveryRef, LITE_QUEUE, TransferArgs};
 use crate::core::manage::Manager;
 use crate::core::manage::joins::PeerMessage;
-use crate::core::settle::outcome::Outcome;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
@@ -36,8 +35,9 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
+use crate::rows::shipment::{Cargo, Originals};
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Admit, Batch, Keyspace, ParkedMessage, QueueKey, StoreError};
+use waybill_store::{Admit, Batch, QueueKey, StoreError};
 
 /// Time limit for the other broker's commit.
 const SHIPMENT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,6 +58,8 @@ pub(super) struct Transfer<'a> {
     /// The targets that let a job's delay go on. Only those know joins.
     taking_rests: BTreeSet<&'a str>,
     pub(super) taking_extras: BTreeSet<&'a str>,
+    /// Those of the targets that keep receipts.
+    receipts: BTreeMap<&'a str, Receipt>,
     pub(super) until: Instant,
     pub(super) moved: usize,
 }
@@ -71,38 +73,19 @@ impl Manager {
         transport: &dyn Transport,
         is_moving: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<usize, BrokerError> {
-        // Leases for a target that rejects them would only keep the messages from consumers.
-        let probes = targets.iter().map(async |target| {
-            let probe = call(transport, target, Bytes::new(), limits::CLUSTER_CALL_TIMEOUT);
-            (target.as_str(), probe.await)
-        });
-        let mut failures = BTreeMap::new();
-        let mut taking_rests = BTreeSet::new();
-        let mut taking_extras = BTreeSet::new();
-        for (target, answer) in join_all(probes).await {
-            match answer {
-                Ok(answer) => {
-                    if confirms(&answer, TAKES_RESTS) {
-                        taking_rests.insert(target);
-                    }
-                    if confirms(&answer, TAKES_EXTRAS) {
-                        taking_extras.insert(target);
-                    }
-                }
-                Err(reason) => drop(failures.insert(target, reason)),
-            }
-        }
-        let until = Instant::now() + limits::TRANSFER_TIME;
         let mut transfer = Transfer {
             manager: self,
             transport,
             targets,
-            failures,
-            taking_rests,
-            taking_extras,
-            until,
+            failures: BTreeMap::new(),
+            taking_rests: BTreeSet::new(),
+            taking_extras: BTreeSet::new(),
+            receipts: BTreeMap::new(),
+            until: Instant::now(),
             moved: 0,
         };
+        transfer.probe_targets().await?;
+        transfer.until = Instant::now() + limits::TRANSFER_TIME;
         let mut has_delayed = false;
         for topic in self.state.catalog.topics() {
             if is_moving(&topic.config.topic_name) {
@@ -118,32 +101,9 @@ impl Manager {
         }
         match transfer.failures.pop_first() {
             Some((target, reason)) => Err(BrokerError::Internal(format!("{target}: {reason}"))),
+            None if transfer.moved == 0 => self.check_no_doubt(is_moving).map(|()| 0),
             None => Ok(transfer.moved),
         }
-    }
-
-    /// Acknowledges the leases of a shipment that arrived, or releases those of one that did not.
-    async fn end_transfer_leases(
-        &self,
-        group_topic: &GroupTopic,
-        leases: &[DeliveryRef],
-        has_arrived: bool,
-    ) -> Result<(), StoreError> {
-        let mut settlement = {
-            let Some(mut ledger) = group_topic.open_ledger() else { return Ok(()) };
-            ledger.set_leaving(&[]);
-            let outcomes = leases.iter().map(|&lease| {
-                if has_arrived {
-                    Outcome::Transferred(lease)
-                } else {
-                    Outcome::Change(LeaseChange::undelivered(lease))
-                }
-            });
-            self.settle.apply(group_topic, ledger, self.state.now(), outcomes)
-        };
-        self.settle.complete(group_topic, &mut settlement).await?;
-        group_topic.waiters.wake_each_queue();
-        Ok(())
     }
 
     /// Returns the errors and attempts of a shipment's jobs. A checkpoint goes in its message.
@@ -192,22 +152,80 @@ impl Manager {
 }
 
 impl<'a> Transfer<'a> {
+    /// Learns what each target takes, and what has become of its last shipment.
+    async fn probe_targets(&mut self) -> Result<(), BrokerError> {
+        let transport = self.transport;
+        let sender = self.manager.append.recall_key.log_id();
+        // Leases for a target that rejects them would only keep the messages from consumers.
+        let answers = join_all(self.targets.iter().map(|at| probe(transport, at, &sender))).await;
+        for (target, answer) in self.targets.iter().zip(answers) {
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(reason) => {
+                    self.failures.insert(target, reason);
+                    continue;
+                }
+            };
+            if confirms(&answer, TAKES_RESTS) {
+                self.taking_rests.insert(target);
+            }
+            if confirms(&answer, TAKES_EXTRAS) {
+                self.taking_extras.insert(target);
+            }
+            let Some(mut receipt) = Receipt::of(&answer) else { continue };
+            if let Some(ticket) = self.manager.doubt_about(&receipt.log) {
+                receipt.closed = receipt.closed.max(ticket.number);
+                match close(transport, target, &ticket).await {
+                    Ok(has_arrived) => self.manager.end_doubt(&ticket, has_arrived).await?,
+                    Err(reason) => drop(self.failures.insert(target, reason)),
+                }
+            }
+            self.receipts.insert(target, receipt);
+        }
+        Ok(())
+    }
+
     /// Returns the broker that gets this queue, unless it has failed or the time is up.
     pub(super) fn target(&self, topic: &TopicInfo, queue: u32) -> Option<&'a str> {
         let number = java_hash(&topic.config.topic_name).cast_unsigned().wrapping_add(queue);
         let target = self.targets.get((number as usize).checked_rem(self.targets.len())?)?;
-        let is_open = Instant::now() < self.until && !self.manager.receive.stop.is_cancelled();
+        let is_open = Instant::now() < self.until
+            && !self.manager.receive.stop.is_cancelled()
+            && self.manager.check_front(QueueKey { topic: topic.id, queue }).is_ok();
         Some(target.as_str()).filter(|target| is_open && !self.failures.contains_key(target))
     }
 
-    /// Returns whether the target has committed the shipment, and before it the output of its jobs.
-    async fn ship(&mut self, target: &'a str, shipment: Shipment) -> bool {
-        let has_arrived = Box::pin(self.ship_output(target, &shipment)).await
-            && self.deliver(target, &shipment).await;
+    /// Sends the output of a shipment's jobs, and the shipment. Returns whether that has arrived.
+    pub(super) async fn ship(
+        &mut self,
+        target: &'a str,
+        mut shipment: Shipment,
+        mut departure: Departure<'a>,
+    ) -> Result<bool, BrokerError> {
+        if !Box::pin(self.ship_output(target, &shipment)).await {
+            return departure.end(false).await.map(|()| false);
+        }
+        if !shipment.messages.is_empty()
+            && let Some(receipt) = self.receipts.get_mut(target)
+        {
+            shipment.destination.ticket = Some(departure.record(receipt).await?);
+        }
+        let mut has_arrived = self.deliver(target, &shipment).await;
+        if !has_arrived && let Some(ticket) = &shipment.destination.ticket {
+            match close(self.transport, target, ticket).await {
+                Ok(is_stored) => has_arrived = is_stored,
+                // The drop of the departure leaves the shipment in doubt.
+                Err(reason) => {
+                    self.failures.entry(target).or_insert(reason);
+                    return Ok(false);
+                }
+            }
+        }
+        departure.end(has_arrived).await?;
         if has_arrived {
             self.moved += shipment.messages.len();
         }
-        has_arrived
+        Ok(has_arrived)
     }
 
     /// Returns whether the target has committed the shipment.
@@ -330,17 +348,18 @@ impl<'a> Transfer<'a> {
         }
         let (all, bytes_max) = (Filter::All, manager.shipment_bytes_max());
         let mut source = LogCandidates::of_topic(&manager.state, topic.id, name, &all, bytes_max);
-        let _departure = Departure(group_topic);
         let (leases, notes, commit) = {
             let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             // An older target would refuse their joins.
             let knows_joins = self.taking_rests.contains(target);
-            let staying = if knows_joins {
+            let mut staying = if knows_joins {
                 BTreeSet::new()
             } else {
                 manager.jobs_with_joins(group_topic, queue)
             };
+            let in_doubt = ledger.leaving().iter().filter(|row| row.queue == queue);
+            staying.extend(in_doubt.map(|row| row.offset));
             let args = TransferArgs {
                 now_ms: manager.state.now(),
                 queue,
@@ -352,7 +371,7 @@ impl<'a> Transfer<'a> {
                 staying: &staying,
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
-            ledger.set_leaving(&leases);
+            ledger.add_leaving(&leases);
             if leases.is_empty() && changes.is_empty() {
                 ledger.reserve_for_transfer(args, &mut source, &mut changes, |offset, pop_ms| {
                     let note = group_topic.notes.get(&manager.state.store, (queue, offset));
@@ -365,6 +384,7 @@ impl<'a> Transfer<'a> {
             let notes: Vec<_> = leases.iter().map(|lease| read(lease.offset)).collect();
             (leases, notes, (!batch.is_empty()).then(|| manager.state.store.submit(batch)))
         };
+        let departure = Departure::new(manager, Cargo::leases(group_topic, queue, &leases));
         let has_changed = commit.is_some();
         if let Some(commit) = commit {
             commit.await?;
@@ -384,10 +404,10 @@ impl<'a> Transfer<'a> {
         let mut destination = Destination::new(topic, queue, Some(&group));
         destination.notes = manager.notes_to_transfer(group_topic, &leases);
         let jobs = leases.iter().map(|lease| Some((lease.queue, lease.offset)));
-        let has_arrived = self.ship_joins(target, group_topic, jobs.collect(), &messages).await?
-            && self.ship(target, Shipment { destination, messages }).await;
-        manager.end_transfer_leases(group_topic, &leases, has_arrived).await?;
-        Ok(has_arrived)
+        if !self.ship_joins(target, group_topic, jobs.collect(), &messages).await? {
+            return departure.end(false).await.map(|()| false);
+        }
+        self.ship(target, Shipment { destination, messages }, departure).await
     }
 
     /// Moves a job queue's jobs that have a long delay. Returns whether any has moved.
@@ -407,16 +427,15 @@ impl<'a> Transfer<'a> {
             && self.taking_rests.contains(target)
         {
             manager.state.store.admit(Admit::State)?;
-            let _departure = Departure(of);
             let (shipment, rows) = manager.resting_shipment((topic, &group), of, queue).await?;
+            let departure = Departure::new(manager, Cargo::rests(of, queue, &rows));
             let jobs = rows.iter().map(|row| Some((queue, row.offset))).collect();
             if rows.is_empty()
                 || !self.ship_joins(target, of, jobs, &shipment.messages).await?
-                || !self.ship(target, shipment).await
+                || !self.ship(target, shipment, departure).await?
             {
                 break;
             }
-            manager.end_transfer_leases(of, &rows, true).await?;
             has_moved = true;
         }
         Ok(has_moved)
@@ -440,9 +459,9 @@ impl<'a> Transfer<'a> {
         let mut destination = Destination::new(topic, LITE_QUEUE, Some(group));
         destination.notes = manager.notes_to_transfer(group_topic, &share.leases);
         let messages = share.payloads.into_iter().map(|payload| (None, payload)).collect();
-        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
-        manager.end_transfer_leases(group_topic, &share.leases, has_arrived).await?;
-        Ok(has_arrived)
+        let cargo = Cargo::leases(group_topic, LITE_QUEUE, &share.leases);
+        manager.hold_originals(&cargo)?;
+        self.ship(target, Shipment { destination, messages }, Departure::new(manager, cargo)).await
     }
 
     /// Moves the first messages of a queue that no group reads. Returns whether more may follow.
@@ -483,73 +502,8 @@ impl<'a> Transfer<'a> {
         {
             return Ok(false);
         }
-        if !self.ship(target, Shipment { destination, messages }).await {
-            return Ok(false);
-        }
-        // A group that starts later, or after the drain is cancelled, must not read them twice.
-        manager.state.store.trim(HashMap::from([(key, end)])).await?;
-        Ok(true)
-    }
-
-    async fn move_delayed(
-        &mut self,
-        is_moving: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Result<(), BrokerError> {
-        let manager = self.manager;
-        for page in manager.state.store.pages(Keyspace::Timer, manager.shipment_messages_max()) {
-            let mut by_queue: BTreeMap<QueueKey, Vec<ParkedMessage>> = BTreeMap::new();
-            for row in readable(page?, &mut Vec::new()) {
-                by_queue.entry(row.queue).or_default().push(row);
-            }
-            for (key, rows) in by_queue {
-                let Some(topic) = manager.state.catalog.topic_by_id(key.topic) else { continue };
-                if !is_moving(&topic.config.topic_name) {
-                    continue;
-                }
-                let longest = rows.iter().map(|row| row.len as usize).max().unwrap_or(0);
-                for rows in rows.chunks((manager.shipment_bytes_max() / longest.max(1)).max(1)) {
-                    self.move_parked(&topic, key.queue, rows).await?;
-                }
-            }
-            if Instant::now() >= self.until {
-                break;
-            }
-            tokio::task::yield_now().await;
-        }
-        Ok(())
-    }
-
-    async fn move_parked(
-        &mut self,
-        topic: &TopicInfo,
-        queue: u32,
-        rows: &[ParkedMessage],
-    ) -> Result<(), BrokerError> {
-        let manager = self.manager;
-        let Some(target) = self.target(topic, queue) else { return Ok(()) };
-        manager.state.store.admit(Admit::State)?;
-        let mut payloads = HashMap::new();
-        for row in rows {
-            payloads.insert(row.position, self.read(row.position).await?);
-        }
-        // From here on, neither the timer nor a recall touches these rows.
-        let mut rows = manager.append.claim_delayed(rows);
-        let cancelled = manager.state.cancellations_of(&rows);
-        let is_cancelled = |row: &ParkedMessage| {
-            cancelled.as_ref().map_or(true, |all| all.contains_key(&row.position))
-        };
-        // A copy would be for all groups. So if some still want it, it moves once it is due.
-        let staying = rows.extract_if(.., |row| {
-            is_cancelled(row) && !manager.state.is_cancelled_by_all(row).unwrap_or(false)
-        });
-        let staying: Vec<_> = staying.collect();
-        manager.append.end_claim(staying, false).await?;
-        let message =
-            |row: &ParkedMessage| Some((Some(row.time_ms), payloads.remove(&row.position)??));
-        let messages = rows.iter().filter(|row| !is_cancelled(row)).filter_map(message).collect();
-        let destination = Destination::new(topic, queue, None);
-        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
-        manager.append.end_claim(rows, has_arrived).await
+        let cargo = Cargo { topic: topic.id, queue, originals: Originals::Front { end } };
+        self.ship(target, Shipment { destination, messages }, Departure::new(manager, cargo)).await
     }
 
     /// Returns a message, or `None` if it can never be delivered.

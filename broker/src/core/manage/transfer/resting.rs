@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use waybill_store::{Batch, Commit, QueueKey};
 
+use super::receipts::ReceiptChange;
 use super::{Destination, Shipment, TRANSFER_HOLDER};
 use crate::core::append::send::{EncodedMessage, check_queue};
 use crate::core::ledger::{DeliveryRef, MessageReader as _, Rest, Verdict};
@@ -32,6 +33,7 @@ pub(super) struct RestingCopies<'a> {
     pub(super) copies: &'a [(Option<u64>, EncodedMessage)],
     pub(super) rests: &'a [Rest],
     pub(super) notes: &'a BTreeMap<usize, JobNote>,
+    pub(super) receipt: &'a ReceiptChange,
 }
 
 enum Placement {
@@ -77,7 +79,7 @@ impl Manager {
                     destination.rests.push(Rest::of(&lease, now_ms));
                     rows.push(DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms });
                 }
-                ledger.set_leaving(&rows);
+                ledger.add_leaving(&rows);
             }
             let Some(position) = source.away().filter(|_position| rows.is_empty()) else { break };
             state.fetch_body(position).await?;
@@ -116,7 +118,7 @@ impl Manager {
         of: &GroupTopic,
         shipped: &RestingCopies<'_>,
     ) -> Result<Placement, BrokerError> {
-        let RestingCopies { topic, key, copies, rests, notes, .. } = *shipped;
+        let RestingCopies { topic, key, copies, rests, notes, receipt, .. } = *shipped;
         let state = &*self.state;
         let name = &topic.config.topic_name;
         let mut reader = LogCandidates::of_topic(state, topic.id, &of.group_name, &Filter::All, 0);
@@ -154,6 +156,7 @@ impl Manager {
             placed.push((row, &copy.payload[..]));
             *next += 1;
         }
+        receipt.add_to(&mut batch);
         of.has_released.store(true, Ordering::Relaxed);
         record_changes(&mut batch, of.group, of.topic, &changes);
         self.settle.note_last_attempts(of, &changes);
