@@ -1,19 +1,22 @@
-//! The identity of this broker's log, and whether the broker has lost an earlier one.
+//! The identity of this broker's log, and whether the broker has lost an earlier one or its end.
 //!
-//! [`waybill_protocol::internal::logs`] has the rules, and `server/logs.rs` asks the other brokers.
+//! [`waybill_protocol::internal::logs`] and `move_marks.rs` have the rules, and `server/logs.rs`
+//! asks the other brokers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tracing::{error, info};
+use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::internal::logs::OwnLog;
 use waybill_store::{Admit, Batch, Commit, Keyspace, Store, StoreError};
 
 use crate::Broker;
 use crate::core::Core;
 use crate::error::BrokerError;
-use crate::rows::logs::{self, LogsRow};
+use crate::rows::logs::{self, LogsRow, Marks, MovesRow};
 
 pub(crate) struct Identity {
     rows: Mutex<Rows>,
@@ -33,14 +36,19 @@ struct Rows {
     stored: LogsRow,
 }
 
+fn read_row<T: Default + DeserializeOwned>(store: &Store, key: &[u8]) -> Result<T, BrokerError> {
+    let Some(value) = store.get(Keyspace::Meta, key)? else { return Ok(T::default()) };
+    serde_json::from_slice(&value).map_err(|error| {
+        let name = String::from_utf8_lossy(key);
+        BrokerError::Internal(format!("row {name} is malformed: {error}"))
+    })
+}
+
 impl Identity {
     pub(crate) fn load(core: &Core, name: &str) -> Result<Self, BrokerError> {
-        let mut row = match core.state.store().get(Keyspace::Meta, logs::KEY)? {
-            Some(value) => serde_json::from_slice(&value).map_err(|error| {
-                BrokerError::Internal(format!("row logs is malformed: {error}"))
-            })?,
-            None => LogsRow::default(),
-        };
+        let mut row: LogsRow = read_row(core.state.store(), logs::KEY)?;
+        row.moves = read_row(core.state.store(), logs::MOVES_KEY)?;
+        row.moves.own = Marks::opened(row.moves.own.latest, core.state.date());
         if row.own.record.id.is_empty() {
             row.own.record.id = core.append.recall_key.log_id();
         }
@@ -65,7 +73,16 @@ impl Identity {
     }
 
     pub(crate) fn own(&self) -> OwnLog {
-        self.rows.lock().current.own.clone()
+        self.rows.lock().current.report()
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        self.rows.lock().current.moves.own
+    }
+
+    /// Returns whether the broker reports a lost log or a gap.
+    pub(crate) fn reports_loss(&self) -> bool {
+        self.has_lost() || self.rows.lock().current.moves.missed.is_some()
     }
 
     pub(crate) fn has_lost(&self) -> bool {
@@ -97,6 +114,10 @@ impl Rows {
             logs::KEY,
             &serde_json::to_vec(&self.current).unwrap_or_default(),
         );
+        if self.current.moves != self.stored.moves {
+            let value = serde_json::to_vec(&self.current.moves).unwrap_or_default();
+            batch.put(Keyspace::Meta, logs::MOVES_KEY, &value);
+        }
         self.stored = self.current.clone();
         Ok(Some(store.submit(batch)))
     }
@@ -111,35 +132,82 @@ impl Broker {
         &self,
         edit: impl FnOnce(&mut LogsRow),
     ) -> Result<Option<Commit>, StoreError> {
+        let core = self.core();
+        let now_ms = core.state.date();
         let mut rows = self.identity.rows.lock();
-        let before = rows.current.own.clone();
+        let before = rows.current.report();
         edit(&mut rows.current);
         for id in &self.effective_config().accepted_log_losses {
-            rows.current.own.accept(id);
+            rows.current.accept(id, now_ms);
         }
         if self.gate.known_logs.is_ephemeral() {
             for id in rows.current.own.lost_ids() {
                 rows.current.own.accept(&id);
             }
         }
-        let own = rows.current.own.clone();
+        let own = rows.current.report();
         self.identity.has_lost.store(!own.lost.is_empty(), Ordering::Relaxed);
-        let saved = rows.save(self.core().state.store());
+        let saved = rows.save(core.state.store());
         drop(rows);
         if own != before {
             self.identity.changed.notify_one();
+            // The peers know the job queues that this log lacks.
+            core.state.exchanges.due.notify_one();
         }
-        if own.lost.len() > before.lost.len() {
+        let losses = own.loss_ids();
+        let earlier = before.loss_ids();
+        if losses.len() > earlier.len() {
             self.log_loss();
-        } else if own.lost.len() < before.lost.len() {
-            info!(logs = ?before.lost_ids(), "the loss of a log is accepted");
+        } else if losses.len() < earlier.len() {
+            info!(logs = ?earlier, "the loss of a log is accepted");
         }
         saved
     }
 
+    /// Takes an agreed placement, and marks the log if that is a step of a move from or to here.
+    ///
+    /// The next barrier makes both durable.
+    pub(crate) fn learn_placement(&self, queue: &str, new: &Placement) -> Result<(), BrokerError> {
+        let core = self.core();
+        let known = core.state.catalog().homes.placement(queue).unwrap_or_default();
+        core.state.learn_placement(queue, new)?;
+        let is_own_move = |placement: &Placement| {
+            !placement.leaving.is_empty() && placement.includes(self.name())
+        };
+        if new.version > known.version && (is_own_move(&known) || is_own_move(new)) {
+            let now_ms = core.state.date();
+            // After a failed write, `share_logs` stores the row.
+            drop(self.edit_logs(|row| row.mark_move(now_ms)));
+            self.identity.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Returns the marks that a peer may hear of, since no crash takes them back.
+    pub(crate) async fn durable_marks(&self) -> Option<Marks> {
+        let marks = self.identity.marks();
+        if marks.latest == 0 {
+            return Some(marks);
+        }
+        let core = self.core();
+        core.state.store().barrier().await.ok()?;
+        // A write may have failed, or a full disk may have rejected it.
+        let stored: MovesRow = read_row(core.state.store(), logs::MOVES_KEY).ok()?;
+        Some(Marks { latest: marks.latest.min(stored.own.latest), ..marks })
+    }
+
     /// Describes the loss of this broker's log and its remedies, if there is one.
     pub(crate) fn loss(&self) -> Option<String> {
-        let id = self.identity.own().lost_ids().into_iter().next()?;
+        let own = self.identity.own();
+        let Some(id) = own.lost_ids().into_iter().next() else {
+            let id = own.gap?;
+            return Some(format!(
+                "the broker {} has lost the end of its log, with a move of a job queue, so that \
+                 queue's jobs may repeat or be missing; restore a newer backup, restore all \
+                 brokers together, or run `waybill broker accept-loss {id}`",
+                self.name()
+            ));
+        };
         Some(format!(
             "the broker {} has lost its log {id}, with the jobs that it had confirmed; bring its \
              volume back, restore a backup, or run `waybill broker accept-loss {id}`",
@@ -149,11 +217,14 @@ impl Broker {
 
     pub(crate) fn log_loss(&self) {
         if let Some(loss) = self.loss() {
-            error!(refuses = self.effective_config().refuse_after_log_loss, "{loss}");
+            let refuses = self.identity.has_lost() && self.effective_config().refuse_after_log_loss;
+            error!(refuses, "{loss}");
         }
     }
 
     /// Returns why `refuseAfterLogLoss` keeps the broker from serving, if it does.
+    ///
+    /// A gap is no such reason, since a restore is the remedy for a broker that refuses.
     pub(crate) fn reason_to_refuse(&self) -> Option<String> {
         if !self.identity.has_lost() && self.identity.has_asked.load(Ordering::Relaxed) {
             return None;

@@ -7,7 +7,7 @@
 //! - `run`, `verify`, `scrape`: startup and periodic work; metrics read at each scrape
 //! - [`server`]: remoting requests, one file per family
 //! - `users`: keeps the users that tools manage in the log
-//! - `identity`: the id of the log, and the loss of an earlier one
+//! - `identity`, `move_marks`: the id of the log, and the loss of an earlier one or of its end
 //! - [`Broker`]: a core, the clients and the effective configuration
 //! - `gate`: the certificate and the users of a process
 //! - `overrides`, `rates`: configuration that tools have set; sampled counters for tools
@@ -31,6 +31,7 @@ mod identity;
 mod large_sends;
 pub mod limits;
 mod metrics;
+mod move_marks;
 mod node;
 mod overrides;
 mod peer_list;

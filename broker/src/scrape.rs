@@ -92,7 +92,7 @@ impl Collector for StoreMetrics {
         let help = "1 from the loss of the broker's log until it is restored or accepted";
         let metric =
             encoder.encode_descriptor("waybill_broker_log_lost", help, None, MetricType::Gauge)?;
-        ConstGauge::new(i64::from(broker.identity.has_lost())).encode(metric)?;
+        ConstGauge::new(i64::from(broker.identity.reports_loss())).encode(metric)?;
         let watched = i64::try_from(broker.workers.lock().count_watched()).unwrap_or(i64::MAX);
         let help = "Sidecar clients watched for liveness";
         let metric = encoder.encode_descriptor(

@@ -1,4 +1,4 @@
-//! Keyspace `Meta`: a spread job queue that was deleted, and has not been created again.
+//! Keyspace `Meta`: a job queue that was deleted here, and has not been created again.
 //!
 //! - Key: `deleted/`, then the name.
 //! - Value: the [`SettingsVersion`] of the deletion, as JSON.

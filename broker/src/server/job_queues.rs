@@ -16,7 +16,8 @@ pub(super) async fn open(broker: &Broker, command: &Command) -> HandlerResult {
         QueueRequest::Find(name) => name,
         QueueRequest::Complete(definition) => {
             let name = definition.group.group_name.clone();
-            Box::pin(homes::place_new(broker, checked_name(&name)?, Some(&definition))).await?;
+            Box::pin(homes::recover_if_lost(broker, checked_name(&name)?)).await?;
+            Box::pin(homes::place_new(broker, &name, Some(&definition))).await?;
             core.manage.complete_job_queue(*definition).await?;
             name
         }
@@ -59,7 +60,7 @@ pub(super) async fn find_elsewhere(broker: &Broker, name: &str) -> Result<Vec<Pa
     let request = QueueRequest::Find(name.to_owned()).command();
     let (found, _are_all) = Box::pin(peers::ask::<Parts>(broker, &request)).await;
     for placement in found.iter().filter_map(|parts| parts.placement.as_ref()) {
-        broker.core().state.learn_placement(name, placement)?;
+        broker.learn_placement(name, placement)?;
     }
     Ok(found)
 }

@@ -1,7 +1,8 @@
 //! SHARE_LOGS and ACCEPT_LOG_LOSS: brokers remember each other's logs, so that none is lost unseen.
 //!
-//! A broker tells each peer of its log when it starts, and again when that log or the list of peers
-//! changes. The answer does the same in return. Brokers at rest send each other nothing.
+//! A broker tells each peer of its log when it starts, and again when that log, its latest mark or
+//! the list of peers changes. The answer does the same in return. Brokers at rest send each other
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{info, warn};
 use waybill_protocol::internal::logs::{LogRecord, NOT_SERVING, OwnLog};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, JsonBody, LOG_NAME};
@@ -17,7 +18,7 @@ use waybill_protocol::remoting::{Command, JsonBody, LOG_NAME};
 use super::{HandlerResult, bounded_body, ok, ok_json, peers, required_field};
 use crate::Broker;
 use crate::error::BrokerError;
-use crate::rows::logs::LogsRow;
+use crate::rows::logs::{LogsRow, Marks, PeerMark};
 
 /// The wait for a peer. A new log with `refuseAfterLogLoss` may start this much later.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,25 +53,50 @@ struct Greeting {
     /// The log that the sender remembers for the receiver, if it knows who that is.
     #[serde(default)]
     yours: Option<LogRecord>,
+    /// Those of the sender's log.
+    #[serde(default)]
+    marks: Option<Marks>,
+    /// The mark that the sender remembers for the receiver.
+    #[serde(default, rename = "yourMark")]
+    your_mark: Option<PeerMark>,
 }
 
 impl JsonBody for Greeting {}
 
 impl Greeting {
-    fn of(broker: &Broker, yours: Option<LogRecord>) -> Self {
-        let cluster = broker.effective_config().broker_cluster_name.clone();
-        Self { cluster, broker: broker.name().to_owned(), log: broker.identity.own(), yours }
+    async fn of(broker: &Broker) -> Self {
+        let marks = broker.durable_marks().await;
+        Self {
+            cluster: broker.effective_config().broker_cluster_name.clone(),
+            broker: broker.name().to_owned(),
+            log: broker.identity.own(),
+            yours: None,
+            marks,
+            your_mark: None,
+        }
     }
 
-    fn apply(&self, own_name: &str, row: &mut LogsRow) {
+    /// Returns whether the greeting has brought a new mark.
+    fn apply(&self, own_name: &str, row: &mut LogsRow) -> bool {
         // `clusterBrokers` may list the broker itself.
         if self.broker == own_name || self.broker.len() > NAME_BYTES_MAX {
-            return;
+            return false;
         }
         row.peers.learn(&self.broker, &self.log);
         if let Some(remembered) = &self.yours {
             row.own.compare(remembered);
         }
+        if let Some(remembered) = &self.your_mark {
+            row.compare_mark(remembered);
+        }
+        self.marks.is_some_and(|marks| row.learn_mark(&self.broker, &self.log.record.id, marks))
+    }
+
+    /// Returns whether this reply remembers more of a log than the peer's greeting has.
+    fn has_news_for(&self, theirs: &Self) -> bool {
+        let is_other_log = self.yours.as_ref().is_some_and(|known| *known != theirs.log.record);
+        let marks = self.your_mark.as_ref().zip(theirs.marks);
+        is_other_log || marks.is_some_and(|(known, marks)| marks.lacks(known.mark))
     }
 }
 
@@ -88,17 +114,22 @@ pub(super) fn refusal(broker: &Broker, code: i32) -> Option<Command> {
 /// Takes in a peer's greeting, and returns the one for that peer.
 async fn hear(broker: &Broker, greeting: &Greeting) -> Greeting {
     let mut yours = None;
+    let mut your_mark = None;
+    let mut has_new_mark = false;
     let saved = broker.edit_logs(|row| {
-        greeting.apply(broker.name(), row);
+        has_new_mark = greeting.apply(broker.name(), row);
         yours = row.peers.get(&greeting.broker).cloned();
+        your_mark = row.moves.peers.get(&greeting.broker).cloned();
     });
     // A full disk must not keep a peer from learning of its loss.
     if let Ok(Some(commit)) = saved
         && let Err(error) = commit.await
     {
         warn!(%error, peer = greeting.broker, "cannot store the id of a peer's log");
+    } else if has_new_mark {
+        info!(peer = greeting.broker, "a peer's log has a new step of a job queue's move");
     }
-    Greeting::of(broker, yours)
+    Greeting { yours, your_mark, ..Greeting::of(broker).await }
 }
 
 /// SHARE_LOGS.
@@ -112,6 +143,11 @@ pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
         // The caller may be that peer after its upgrade.
         broker.identity.changed.notify_one();
     }
+    let core = broker.core();
+    if core.state.catalog().homes.is_used() {
+        // The caller may have just started, on a log that knows of no home and so asks for none.
+        core.state.exchanges.due.notify_one();
+    }
     Ok(ok_json(&hear(broker, &greeting).await))
 }
 
@@ -119,7 +155,8 @@ pub(super) async fn share(broker: &Broker, command: &Command) -> HandlerResult {
 pub(super) async fn accept(broker: &Broker, command: &Command) -> HandlerResult {
     let id = required_field(command, LOG_NAME)?;
     let mut is_accepted = false;
-    let commit = broker.edit_logs(|row| is_accepted = row.own.accept(id))?;
+    let now_ms = broker.core().state.date();
+    let commit = broker.edit_logs(|row| is_accepted = row.accept(id, now_ms))?;
     if let Some(commit) = commit {
         commit.await?;
     }
@@ -143,16 +180,15 @@ async fn call(broker: &Broker, address: &str, greeting: &Greeting) -> Option<Com
 }
 
 async fn greet(broker: &Broker, address: &str) -> Contact {
-    let first = Greeting::of(broker, None);
+    let first = Greeting::of(broker).await;
     let Some(answer) = call(broker, address, &first).await else { return Contact::Silent };
     if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
         return Contact::Older;
     }
     let Ok(theirs) = answer.json::<Greeting>() else { return Contact::Silent };
     let second = hear(broker, &theirs).await;
-    // The peer may have started empty while every broker that knew its log was down.
-    let has_news = second.yours.as_ref().is_some_and(|known| *known != theirs.log.record);
-    if has_news && call(broker, address, &second).await.is_none() {
+    // The peer may have started empty or restored while every broker that knew its log was down.
+    if second.has_news_for(&theirs) && call(broker, address, &second).await.is_none() {
         return Contact::Silent;
     }
     Contact::Broker(theirs.broker)
@@ -163,6 +199,7 @@ async fn greet(broker: &Broker, address: &str) -> Contact {
 struct Round {
     addresses: BTreeSet<String>,
     own: OwnLog,
+    marks: Marks,
     /// By address, with the broker's name if it has given one.
     told: BTreeMap<String, Option<String>>,
     /// The addresses whose last answer was that of an older release.
@@ -174,9 +211,10 @@ impl Round {
     async fn advance(&mut self, broker: &Broker) -> bool {
         let addresses = peers::sources(&broker.effective_config());
         let own = broker.identity.own();
-        if addresses != self.addresses || own != self.own {
+        let marks = broker.identity.marks();
+        if addresses != self.addresses || own != self.own || marks != self.marks {
             let older = &self.older & &addresses;
-            *self = Self { addresses, own, told: BTreeMap::new(), older };
+            *self = Self { addresses, own, marks, told: BTreeMap::new(), older };
         }
         self.told.retain(|_address, name| name.is_some());
         let mut open = self.addresses.clone();

@@ -1,8 +1,8 @@
 //! Finds and creates the two parts of a job queue, and gives it the settings that code states.
 
 use waybill_protocol::internal::job_queue::{
-    Ceilings, Definition, Intent, Parts, Settings, SettingsVersion, SharedChange, StatedSettings,
-    check_name, is_queue_group, stated_by_code,
+    Ceilings, Definition, Intent, Parts, Placement, Settings, SettingsVersion, SharedChange,
+    StatedSettings, check_name, is_queue_group, stated_by_code,
 };
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
@@ -10,6 +10,7 @@ use waybill_protocol::topic::{DEFAULT_PRIORITY, MessageType};
 use super::Manager;
 use crate::core::state::create::new_group;
 use crate::error::BrokerError;
+use crate::rows::home::QueueCopy;
 
 impl Manager {
     /// Returns the topic and the group of a name.
@@ -86,6 +87,45 @@ impl Manager {
         self.put_topic(name, fit).await.map(drop)
     }
 
+    /// Returns what the other brokers keep of a job queue with this placement, if it is here.
+    pub(crate) fn copy_of(&self, queue: &str, placement: &Placement) -> Option<QueueCopy> {
+        let parts = self.job_queue_parts(queue);
+        parts.check("").ok()?;
+        Some(QueueCopy {
+            placement: placement.version,
+            created_ms: self.state.catalog.group(queue)?.created_ms,
+            copied_ms: self.state.date(),
+            definition: parts.definition()?,
+        })
+    }
+
+    /// Returns whether this broker is the home of a job queue, and has nothing of it.
+    ///
+    /// During a move, the broker that the queue is leaving creates it here.
+    pub(crate) fn lacks_own_queue(&self, queue: &str) -> bool {
+        self.state.is_only_broker(queue) && !self.job_queue_parts(queue).exists()
+    }
+
+    /// Durably creates a job queue from a peer's copy, if this home has lost it and not deleted it.
+    /// Returns whether it has.
+    ///
+    /// # Errors
+    /// The definition is invalid, or the store rejects writes.
+    pub(crate) async fn recover_queue(&self, copy: QueueCopy) -> Result<bool, BrokerError> {
+        let queue = copy.definition.group.group_name.clone();
+        // The record of a deletion may still await its commit.
+        self.state.store.barrier().await?;
+        let creation = SettingsVersion::default().next(copy.created_ms);
+        let placement = self.state.catalog.homes.placement(&queue).unwrap_or_default();
+        if !self.lacks_own_queue(&queue)
+            || !copy.suits(&placement)
+            || self.deletion_of(&queue)? >= Some(creation)
+        {
+            return Ok(false);
+        }
+        self.complete_job_queue(copy.definition).await.map(|()| true)
+    }
+
     /// Durably creates the missing parts, unless the name has a plain topic or group, or its home
     /// is another broker.
     ///
@@ -113,6 +153,7 @@ impl Manager {
         self.state.create_topic(topic).await?;
         // A concurrent request may have made the parts, and still await its commit.
         self.state.store.barrier().await?;
+        self.state.renew_copies(&name);
         Ok(())
     }
 }

@@ -43,15 +43,21 @@ impl Manager {
         if shared.is_some() && self.state.shares_settings_of(&made) {
             self.state.exchanges.due.notify_one();
         }
+        self.state.renew_copies(name);
         Ok(made)
     }
 
-    /// Records the deletion of a spread job queue, since a broker that is away may still have it.
+    /// Records the deletion of a job queue, since other brokers may still have it or a copy.
     pub(super) fn record_deletion(&self, group: &GroupInfo) -> Result<Batch, BrokerError> {
         let mut batch = Batch::new();
         // The end of a move deletes a part too, but not the queue.
-        let has_home = self.state.catalog.homes.has_home(&group.config.group_name);
-        if has_home || !self.state.shares_settings_of(group) {
+        let name = &group.config.group_name;
+        let is_recorded = if self.state.catalog.homes.has_home(name) {
+            self.state.other_home(name).is_none() && is_queue_group(&group.config.attributes)
+        } else {
+            self.state.shares_settings_of(group)
+        };
+        if !is_recorded {
             return Ok(batch);
         }
         let rows = self.state.store.scan(Keyspace::Meta, deleted_queue::PREFIX)?;
@@ -62,8 +68,7 @@ impl Manager {
             batch.delete(Keyspace::Meta, oldest);
         }
         let version = group.versions.latest().next(self.state.date());
-        let key = deleted_queue::key(&group.config.group_name);
-        batch.put(Keyspace::Meta, &key, &deleted_queue::value(version));
+        batch.put(Keyspace::Meta, &deleted_queue::key(name), &deleted_queue::value(version));
         Ok(batch)
     }
 

@@ -46,6 +46,10 @@ impl State {
         name: &str,
         default_queues: i32,
     ) -> Result<Arc<TopicInfo>, BrokerError> {
+        if self.awaits_first_exchange() && self.catalog.topic(name).is_none() {
+            // On an emptied volume, an old route would put a plain topic in a job queue's place.
+            Box::pin(self.await_exchange()).await;
+        }
         let missing = match self.topic(name) {
             Err(missing) => missing,
             found => return found,

@@ -84,6 +84,15 @@ impl State {
             && self.catalog.group(group).is_some_and(|group| self.shares_settings_of(&group))
     }
 
+    /// Returns whether the broker has just started, and has yet to hear of the others' job queues.
+    pub(super) fn awaits_first_exchange(&self) -> bool {
+        if !self.exchanges.is_first_awaited.load(Ordering::SeqCst) {
+            return false;
+        }
+        let config = self.config.load();
+        !(config.cluster_brokers.is_empty() && config.takeover_peers.is_empty())
+    }
+
     /// Waits until the latest absence is covered. Returns `false` if that takes too long.
     pub(in crate::core) async fn await_exchange(&self) -> bool {
         let covered = async {

@@ -2,6 +2,8 @@
 //!
 //! These locks may be taken under any other of the core.
 
+mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,6 +14,7 @@ use waybill_protocol::internal::shell::quote;
 use waybill_protocol::topic::MessageType;
 use waybill_store::{Admit, Batch, Keyspace, Store};
 
+use self::copies::CopyDigests;
 use super::{State, validate};
 use crate::error::BrokerError;
 use crate::rows::home::{self, HomeRow};
@@ -40,6 +43,7 @@ pub(crate) struct Homes {
     pub(crate) may_release: Notify,
     /// By queue, why the last try to hand it over to its home has failed.
     obstacles: Mutex<BTreeMap<String, String>>,
+    copies: CopyDigests,
     /// Locked for the whole of a proposal, so that one broker never uses a ballot twice.
     pub(crate) proposing: tokio::sync::Mutex<()>,
 }
@@ -82,7 +86,7 @@ impl Homes {
             self.holding.write().insert(name.to_owned());
             self.is_used.store(true, Ordering::SeqCst);
         }
-        Ok(())
+        self.copies.load(store)
     }
 
     #[inline]
@@ -244,6 +248,10 @@ impl State {
             }
             homes.edit(&self.store, name, |row| row.agreed = Some(new.clone()))?;
         }
+        if new.home.is_none() {
+            homes.copies.remove(&self.store, name);
+        }
+        self.renew_copies(name);
         homes.changed.notify_one();
         homes.may_release.notify_one();
         // A poll that waits here must find out that the jobs now go elsewhere.

@@ -44,7 +44,7 @@ pub(crate) fn get(broker: &Broker) -> HandlerResult {
     table.set("waybillVersion", env!("CARGO_PKG_VERSION"));
     let log = broker.identity.own();
     table.set("waybillLogId", &log.record.id);
-    table.set("waybillLostLogs", log.lost_ids().join(","));
+    table.set("waybillLostLogs", log.loss_ids().join(","));
     let uptime_ms = broker.now() - broker.rates.lock().started_ms;
     let (days, hours) = (uptime_ms / DAY_MS, uptime_ms / HOUR_MS % 24);
     let (minutes, seconds) = (uptime_ms / MINUTE_MS % 60, uptime_ms / 1_000 % 60);

@@ -9,8 +9,8 @@ use tracing::warn;
 use waybill_protocol::internal::job_queue::{Placement, VersionedSettings};
 use waybill_store::KeyHash;
 
-use super::is_default;
 use super::peer::{self, PeerRequest};
+use super::{copies, is_default};
 use crate::Broker;
 use crate::error::BrokerError;
 
@@ -53,6 +53,7 @@ pub(super) async fn run(broker: &Broker) {
         if has_gap
             || core.state.catalog().homes.is_used()
             || is_default(broker)
+            || copies::has_past(broker)
             || shared.iter().any(|group| !group.versions.is_empty())
         {
             match with_all(broker).await {
@@ -90,23 +91,26 @@ pub(super) async fn merge(broker: &Broker, all: &SharedSettings) {
     }
 }
 
-/// Gives this broker and all that respond the newest placements and settings. Returns whether all
-/// have.
+/// Gives this broker and all that respond the newest placements, settings and copies. Returns
+/// whether all have.
 pub(super) async fn with_all(broker: &Broker) -> Result<bool, BrokerError> {
     let core = broker.core();
     let homes = &core.state.catalog().homes;
     let compare = PeerRequest::Compare {
         digest: digest(&homes.select(|_placement| true)),
         settings_digest: settings_digest(&core.manage.shared_settings()),
+        copies: copies::summary(broker),
     };
     let (mut answers, is_whole) = peer::ask(broker, &compare).await;
     let others = Vec::from_iter(answers.iter_mut().filter_map(|answer| answer.settings.take()));
+    let copied = Vec::from_iter(answers.iter_mut().filter_map(|answer| answer.copies.take()));
     let has_news = answers
         .iter()
         .any(|answer| answer.placements.is_some() || (is_whole && !answer.is_informed));
     for placements in answers.into_iter().filter_map(|answer| answer.placements) {
         peer::answer_here(broker, &PeerRequest::Learn { placements, is_whole: false }).await?;
     }
+    Box::pin(copies::recover_all(broker)).await;
     for settings in &others {
         Box::pin(merge(broker, settings)).await;
     }
@@ -120,5 +124,7 @@ pub(super) async fn with_all(broker: &Broker) -> Result<bool, BrokerError> {
         let placements = homes.select(|_placement| true);
         peer::ask(broker, &PeerRequest::Learn { placements, is_whole }).await;
     }
+    // A peer takes a copy only after the queue's placement.
+    Box::pin(copies::send(broker, &copied)).await;
     Ok(is_whole)
 }

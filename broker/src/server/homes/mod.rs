@@ -7,9 +7,11 @@
 //! - `agree`, `votes`: the majority that each such change needs, and its pure rules
 //! - `peer`: SHARE_HOMES, which brokers send to each other
 //! - `exchange`: tells a broker the placements and settings that it has missed
+//! - `copies`: the definitions that the other brokers keep for a home that loses its log
 //! - `moves`: hands a queue over to its home
 
 mod agree;
+mod copies;
 mod exchange;
 mod moves;
 mod peer;
@@ -24,6 +26,7 @@ use waybill_protocol::remoting::codes::{canonical, request, response};
 use waybill_protocol::remoting::{Command, LeftBody};
 use waybill_protocol::topic::perm;
 
+pub(super) use self::copies::recover_if_lost;
 pub(super) use self::peer::answer as answer_peer;
 pub(super) use self::place::{is_default, place, place_new, release_if_deleted};
 use crate::{Broker, limits};

@@ -7,12 +7,13 @@ use waybill_protocol::internal::job_queue::{Definition, Placement};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody};
 
+use super::copies::{self, Digests, Memory, Summary};
 use super::exchange::SharedSettings;
 use super::votes::{self, Vote};
 use super::{exchange, is_writable};
 use crate::Broker;
 use crate::error::BrokerError;
-use crate::rows::home::{Ballot, HomeRow, Proposal};
+use crate::rows::home::{Ballot, HomeRow, Proposal, QueueCopy};
 use crate::server::job_queues::checked_name;
 use crate::server::{HandlerResult, ok_json, peers};
 
@@ -32,7 +33,14 @@ pub(super) enum PeerRequest {
         digest: u64,
         #[serde(default)]
         settings_digest: u64,
+        /// Asks about the copies of the sender's queues in the same way.
+        #[serde(default)]
+        copies: Option<Summary>,
     },
+    /// Copies of the sender's queues, for a broker that has said that it lacks them.
+    Remember { copies: Vec<QueueCopy> },
+    /// Returns the placements and copies of queues that the sender may have lost.
+    Recall { queues: Vec<String> },
     /// Creates a job queue that has this placement, and leaves one that exists as it is.
     Receive { placement: Placement, definition: Box<Definition> },
 }
@@ -43,6 +51,8 @@ pub(super) struct PeerAnswer {
     pub(super) vote: Option<Vote>,
     pub(super) placements: Option<BTreeMap<String, Placement>>,
     pub(super) settings: Option<SharedSettings>,
+    pub(super) copies: Option<Digests>,
+    pub(super) memories: BTreeMap<String, Memory>,
     pub(super) is_informed: bool,
 }
 
@@ -76,14 +86,17 @@ pub(super) async fn answer_here(
         }
         PeerRequest::Learn { placements, is_whole } => {
             for (queue, placement) in placements {
-                core.state.learn_placement(checked_name(queue)?, placement)?;
+                broker.learn_placement(checked_name(queue)?, placement)?;
             }
             if *is_whole {
                 homes.set_informed(core.state.store()).await?;
             }
         }
         PeerRequest::Merge { settings } => Box::pin(exchange::merge(broker, settings)).await,
-        PeerRequest::Compare { digest, settings_digest } => {
+        PeerRequest::Remember { copies } => copies::remember(broker, copies)?,
+        PeerRequest::Recall { queues } => answer.memories = copies::recall(broker, queues)?,
+        PeerRequest::Compare { digest, settings_digest, copies } => {
+            answer.copies = copies.as_ref().and_then(|summary| copies::compare(broker, summary));
             let settings = core.manage.shared_settings();
             if exchange::settings_digest(&settings) != *settings_digest {
                 answer.settings = Some(settings);
@@ -95,7 +108,7 @@ pub(super) async fn answer_here(
             return Ok(answer);
         }
         PeerRequest::Receive { placement, definition } => {
-            core.state.learn_placement(checked_name(&definition.group.group_name)?, placement)?;
+            broker.learn_placement(checked_name(&definition.group.group_name)?, placement)?;
             Box::pin(core.manage.complete_job_queue(Definition::clone(definition))).await?;
             homes.may_release.notify_one();
         }

@@ -411,7 +411,7 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         return Err(BrokerError::InvalidParameter(reason));
     }
     if let Some(placement) = &query.placement {
-        core.state.learn_placement(super::job_queues::checked_name(&query.topic)?, placement)?;
+        broker.learn_placement(super::job_queues::checked_name(&query.topic)?, placement)?;
         core.state.store().barrier().await?;
     }
     if !query.taken.is_empty() {

@@ -90,6 +90,11 @@ pub struct OwnLog {
     pub record: LogRecord,
     /// The logs that others remember instead.
     pub lost: Vec<LogRecord>,
+    /// The id of the log's lost end, if the log is older than a move that its broker took part in.
+    ///
+    /// That is no entry of `lost`: the broker has the right log, which all must go on remembering.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<String>,
 }
 
 impl OwnLog {
@@ -117,6 +122,12 @@ impl OwnLog {
     #[must_use]
     pub fn lost_ids(&self) -> Vec<String> {
         self.lost.iter().map(|lost| lost.id.clone()).collect()
+    }
+
+    /// Returns the ids of all that somebody must restore or accept: the lost logs, and the gap.
+    #[must_use]
+    pub fn loss_ids(&self) -> Vec<String> {
+        self.lost_ids().into_iter().chain(self.gap.clone()).collect()
     }
 
     fn has_lost(&self, id: &str) -> bool {

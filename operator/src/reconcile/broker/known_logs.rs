@@ -39,7 +39,7 @@ pub(super) fn revise(
     memory
 }
 
-/// Reports the brokers that have lost their logs.
+/// Reports the brokers that have lost their logs, or the ends of those.
 pub(super) fn losses(memory: &LogMemory, pods: &[ObservedPod]) -> Option<Outcome> {
     let mut phrases = Vec::new();
     let mut advice = "";
@@ -58,6 +58,10 @@ pub(super) fn losses(memory: &LogMemory, pods: &[ObservedPod]) -> Option<Outcome
         }
         if !ids.is_empty() {
             phrases.push(format!("{} has lost its log {}", pod.name(), ids.join(", ")));
+        }
+        if let Some(id) = &own.gap {
+            let name = pod.name();
+            phrases.push(format!("{name} has lost the end {id} of its log, with a queue's move"));
         }
     }
     if phrases.is_empty() {

@@ -52,6 +52,18 @@ async fn a_single_broker_on_an_emptied_volume_is_degraded_until_the_loss_is_acce
 }
 
 #[tokio::test]
+async fn a_log_from_before_a_move_is_reported_and_stays_remembered() {
+    let rig = rig(&json!({}));
+    rig.settle().await;
+    report(&rig, 0, &OwnLog { gap: Some(SECOND.to_owned()), ..start(&rig, 0, FIRST) });
+    rig.settle().await;
+    let (condition, reason, message) = rig.reported("brokers", "main");
+    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::LogLost));
+    assert!(message.contains(&format!("has lost the end {SECOND} of its log")), "{message}");
+    assert_eq!(start(&rig, 0, "00000000000000a3").lost_ids(), [FIRST]);
+}
+
+#[tokio::test]
 async fn ephemeral_storage_is_meant_to_be_lost() {
     let rig = rig(&json!({ "storage": { "ephemeral": true } }));
     rig.settle().await;
