@@ -138,6 +138,35 @@ async fn only_a_job_queue_takes_a_delay_of_a_year() {
 }
 
 #[tokio::test]
+async fn an_old_failed_job_and_a_long_delay_cost_other_jobs_few_writes() {
+    const JOBS: usize = 160;
+    let rig = Rig::with(|config| {
+        small(config);
+        config.log_bytes_max = 4 * SEGMENT;
+    });
+    create(&rig, &Settings::default()).await;
+    fill(&rig, "t", 0, 1).await;
+    end(&rig, JobOutcome::Fail).await;
+    let year = (365 * DAY).to_string();
+    rig.ok(message("t", BODY, &[(properties::TIMER_DELAY_MS, &year)])).await;
+    pass(&rig, 29 * DAY).await;
+    let before = metric(&rig, "waybill_store_bytes_total");
+    let mut segments = 0;
+    for number in 1..=JOBS {
+        fill(&rig, "t", number, 1).await;
+        end(&rig, JobOutcome::Succeed).await;
+        segments += dropped(&rig).await;
+    }
+    let written = metric(&rig, "waybill_store_bytes_total") - before;
+    let sent = i64::try_from(JOBS * BODY).unwrap();
+    assert!(segments >= 12, "the log has turned over three times");
+    assert!(written * 100 <= sent * 125, "{written} bytes written for {sent}");
+    assert_eq!(bounds(&rig, "%DLQ%t").await, (0, 1));
+    pass(&rig, 337 * DAY).await;
+    assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
+}
+
+#[tokio::test]
 async fn failed_jobs_that_fill_the_log_stop_sends_until_they_are_dismissed() {
     let rig = Rig::with(|config| {
         small(config);
