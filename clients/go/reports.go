@@ -30,6 +30,7 @@ type until struct {
 
 // lane has the reports that can share a request. A slow broker must not hold up the others.
 type lane struct {
+	queue  string
 	broker string
 	verb   string
 }
@@ -38,6 +39,8 @@ type lane struct {
 type reporter struct {
 	ctx    context.Context
 	client *Client
+	// postAcks makes a request with acks, to which it may add.
+	postAcks func(entries []report) (reportResponse, error)
 
 	mu       sync.Mutex
 	batchers map[lane]*batcher[report, StopReason]
@@ -47,7 +50,7 @@ type reporter struct {
 func (r *reporter) try(job *delivery, verb string, fields report) (StopReason, error) {
 	fields.ReceiptHandle = job.ReceiptHandle
 	size := len(fields.Result) + len(fields.Error) + len(fields.Checkpoint)
-	return r.batcher(lane{job.broker(), verb}).try(r.ctx, fields, size)
+	return r.batcher(lane{job.Topic, job.broker(), verb}).try(r.ctx, fields, size)
 }
 
 // send repeats a report until the server responds.
@@ -90,10 +93,32 @@ func (r *reporter) batcher(key lane) *batcher[report, StopReason] {
 	return r.batchers[key]
 }
 
+type reportRequest struct {
+	Entries []report  `json:"entries"`
+	Partial bool      `json:"partial"`
+	Next    *nextJobs `json:"next,omitzero"`
+}
+
+type reportResponse struct {
+	Results  []struct{ Error *failure }
+	Messages []*delivery // nil unless the request has Next, and that was answered
+}
+
+// post makes one request.
+func (r *reporter) post(verb string, entries []report, next *nextJobs) (reportResponse, error) {
+	var response reportResponse
+	err := r.client.try(r.ctx, post("/leases/"+verb, reportRequest{entries, true, next}), &response)
+	return response, err
+}
+
 func (r *reporter) submit(verb string, entries []report) ([]answer[StopReason], error) {
-	var response struct{ Results []struct{ Error *failure } }
-	body := map[string]any{"entries": entries, "partial": true}
-	err := r.client.try(r.ctx, post("/leases/"+verb, body), &response)
+	var response reportResponse
+	var err error
+	if verb == "ack" {
+		response, err = r.postAcks(entries)
+	} else {
+		response, err = r.post(verb, entries, nil)
+	}
 	answers := make([]answer[StopReason], len(response.Results))
 	for index, result := range response.Results {
 		failed := result.Error.asError()

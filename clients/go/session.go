@@ -178,6 +178,27 @@ func (s *session) receiveMax() int {
 // receive waits for up to count jobs. It repeats the call with one id, so no job is left leased.
 func (s *session) receive(ctx context.Context, count int) ([]*delivery, error) {
 	body := map[string]any{"waitMs": millis(receiveWait), "attemptId": randomID()}
+	return s.receiveWith(ctx, count, body)
+}
+
+// next returns a receive as a part of an ack.
+func (s *session) next(count int) *nextJobs {
+	next := &nextJobs{Session: s.terms.Session, Queues: s.terms.Queues, Max: count}
+	next.AttemptID = randomID()
+	if !s.isShared() {
+		next.Queue = s.queues[0].name
+	}
+	return next
+}
+
+// repeat asks again for the jobs of an ack, whose response is missing.
+func (s *session) repeat(ctx context.Context, next *nextJobs) ([]*delivery, error) {
+	return s.receiveWith(ctx, next.Max, map[string]any{"waitMs": 0, "attemptId": next.AttemptID})
+}
+
+func (s *session) receiveWith(
+	ctx context.Context, count int, body map[string]any,
+) ([]*delivery, error) {
 	call := post(s.queues[0].groupPath()+"/receive", body)
 	call.wait = receiveWait
 	if s.isShared() {

@@ -71,6 +71,7 @@ func newWorker(ctx context.Context, options WorkOptions, queues []*Queue) (*work
 		client:     queues[0].client,
 		queues:     map[string]*Queue{},
 		slots:      map[*slot]struct{}{},
+		kept:       map[string]struct{}{},
 		earlyStops: map[string]StopReason{},
 	}
 	for _, queue := range queues {
@@ -87,7 +88,7 @@ func newWorker(ctx context.Context, options WorkOptions, queues []*Queue) (*work
 	w.life, w.end = context.WithCancel(context.WithoutCancel(ctx))
 	w.intake, w.endIntake = context.WithCancel(w.life)
 	batchers := map[lane]*batcher[report, StopReason]{}
-	w.reporter = &reporter{ctx: w.life, client: w.client, batchers: batchers}
+	w.reporter = &reporter{ctx: w.life, client: w.client, postAcks: w.postAcks, batchers: batchers}
 	return w, nil
 }
 

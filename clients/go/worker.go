@@ -48,7 +48,9 @@ type worker struct {
 	slots      map[*slot]struct{}
 	hung       int
 	receives   int                   // in flight
-	reserved   int                   // the slots for which they ask
+	reserved   int                   // the slots for which they and the acks ask
+	kept       map[string]struct{}   // by receipt handle, the acks that keep a slot for the next job
+	refusedAt  time.Time             // when a server last refused the next jobs of an ack
 	unsettled  int                   // outcomes in flight
 	settledAt  time.Time             // when the last one was answered
 	lastAck    <-chan struct{}       // closes when it is answered
@@ -75,7 +77,7 @@ func (w *worker) plan() {
 func (w *worker) freeSlots() int {
 	concurrency := w.options.Concurrency
 	// Each slot may ask for its next job while one outcome is in flight.
-	return concurrency - len(w.slots) - w.reserved - max(w.unsettled-concurrency, 0)
+	return concurrency - len(w.slots) - len(w.kept) - w.reserved - max(w.unsettled-concurrency, 0)
 }
 
 func (w *worker) hasRoom() bool {
@@ -112,6 +114,11 @@ func (w *worker) receive() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.receives--
+	w.fill(count, jobs)
+}
+
+// fill begins jobs in reserved slots, and frees the others. It needs the lock.
+func (w *worker) fill(count int, jobs []*delivery) {
 	w.reserved -= count
 	for _, job := range jobs {
 		w.begin(job)
@@ -170,6 +177,7 @@ func (w *worker) finish(own *slot, end outcome) {
 	defer w.mu.Unlock()
 	switch end.verb {
 	case "ack":
+		w.keepSlot(own.job.delivery)
 		w.lastAck = w.report(own.job.delivery, end)
 	case "nack":
 		// The server should know of a failure before it chooses this worker's next job.

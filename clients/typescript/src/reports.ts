@@ -19,14 +19,22 @@ export type Reports = (message: wire.Received) => Batchers;
 
 export type Outcome = ["ack" | "nack", Omit<wire.Report, "receiptHandle">];
 
-/** Returns batchers that work until the signal aborts. */
-export function newReports(connection: Connection, signal?: AbortSignal): Reports {
-  const batcher = (path: string, patienceMs?: number) =>
+/** Makes one request with reports. */
+export type Post = (entries: wire.Report[], next?: wire.NextJobs) => Promise<wire.OutcomeResults>;
+
+/** Returns batchers that work until the signal aborts. `postAcks` may add to their requests. */
+export function newReports(
+  connection: Connection,
+  signal?: AbortSignal,
+  postAcks?: (entries: wire.Report[], post: Post) => Promise<wire.Results>,
+): Reports {
+  const batcher = (path: string, patienceMs?: number, around?: typeof postAcks) =>
     new Batcher<wire.Report, Stop>(connection, {
       patienceMs,
-      async submit(entries) {
-        const body = { entries, partial: true };
-        const { results } = await connection.request<wire.Results>(path, body, { signal });
+      async submit(reports) {
+        const post: Post = (entries, next) =>
+          connection.request(path, { entries, partial: true, next }, { signal });
+        const { results } = await (around ? around(reports, post) : post(reports));
         return results.map(({ error }) => error && readFailure(error));
       },
       size: ({ result = "", error = "", checkpoint = "" }) =>
@@ -36,7 +44,7 @@ export function newReports(connection: Connection, signal?: AbortSignal): Report
   return ({ delivery = "" }) => {
     const broker = withoutNumbers(delivery);
     const batchers = byBroker.get(broker) ?? {
-      ack: batcher("/leases/ack", OUTCOME_PATIENCE_MS),
+      ack: batcher("/leases/ack", OUTCOME_PATIENCE_MS, postAcks),
       nack: batcher("/leases/nack", OUTCOME_PATIENCE_MS),
       extend: batcher("/leases/extend"),
       output: newOutputBatcher(connection, signal),

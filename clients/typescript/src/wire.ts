@@ -134,6 +134,20 @@ export interface Results<Result = object> {
   results: (Result & { error?: Failure; warnings?: string[] })[];
 }
 
+/** The receive that a list of outcomes asks for. */
+export interface NextJobs {
+  session: string;
+  queue?: string;
+  queues?: string[];
+  max: number;
+  attemptId: string;
+}
+
+export interface OutcomeResults extends Results {
+  /** Absent unless `next` was answered. */
+  messages?: Received[];
+}
+
 export interface MissingBroker {
   broker: string;
   message: string;

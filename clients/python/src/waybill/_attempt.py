@@ -5,7 +5,7 @@ import contextlib
 import functools
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from types import CoroutineType
 from typing import Any, TypeVar
 
@@ -14,7 +14,7 @@ from msgspec.json import decode
 from . import _capture, _depth, _hooks, _join, _saved_ends, _trace
 from ._board import HAS_LOOP, NO_THREAD
 from ._call import Definition
-from ._channel import Report
+from ._channel import Channel, Report
 from ._delivery import Delivery
 from ._errors import Error, Rejected, is_invalid
 from ._interrupts import Interruptible
@@ -105,12 +105,18 @@ class Attempt:
             self._logged = None
             self.delivery.end()
 
-    async def report(self, kind: Report, fields: Fields) -> None:
+    async def report(self, kind: Report, fields: Fields, first_try: Channel | None = None) -> None:
         """Repeats an outcome until it is answered. One that cannot be stored fails the job."""
         channel = self.delivery.channel
         handle, name = self._message.receipt_handle, self._message.delivery
+
+        def call() -> Awaitable[StopReason | None]:
+            nonlocal first_try
+            chosen, first_try = first_try or channel, None
+            return chosen.report(kind, handle, name, fields)
+
         try:
-            stop = await channel.repeat(lambda: channel.report(kind, handle, name, fields))
+            stop = await channel.repeat(call)
         except Rejected as error:
             if not is_invalid(error):
                 raise

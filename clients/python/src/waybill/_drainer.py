@@ -62,6 +62,9 @@ class Drainer(Worker):
                 break
         self._drain()
 
+    def _asks_for_next(self, feed: Feed) -> bool:
+        return False  # Each job is received in `_start`, after a look at the one before.
+
     async def _run(self, attempt: Attempt) -> None:
         if self._order.raises_errors:
             attempt.on_error = self._keep_error

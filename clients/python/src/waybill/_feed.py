@@ -39,7 +39,7 @@ class Receiver:
         self._feeds = {(feed.session, feed.channel.queue.name): feed for feed in feeds}
         self._begin = begin
         self.slots_by_session = {feed.session: feed.slots for feed in feeds}
-        self._takes_turns = len(set(self.slots_by_session.values())) < len(self.slots_by_session)
+        self.takes_turns = len(set(self.slots_by_session.values())) < len(self.slots_by_session)
         self._received_at = -math.inf
         self.is_open = True
         # If set, it is called with the time at which a poll began that has found no job.
@@ -64,11 +64,14 @@ class Receiver:
                 self._received_at = time.monotonic()
             elif self.on_empty:
                 self.on_empty(session, began_at)
-            for message in messages:
-                self._begin(self._feeds[session, message.topic], message)
+            self.pass_on(session, messages)
+
+    def pass_on(self, session: Session, messages: list[Message]) -> None:
+        for message in messages:
+            self._begin(self._feeds[session, message.topic], message)
 
     def _wait_s(self) -> float:
-        if not self._takes_turns:
+        if not self.takes_turns:
             return EMPTY_S if self.on_empty else POLL_S
         # An empty server must not keep the slots from one that has jobs.
         return 0 if time.monotonic() - self._received_at < TURN_S else TURN_S

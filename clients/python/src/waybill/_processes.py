@@ -194,6 +194,8 @@ class ChildAttempt(Attempt):
                 process.is_spent.set()
             else:
                 self._worker.reuse(process, done.memory_bytes)
+            if process.is_spent.is_set():
+                await asyncio.sleep(0)  # Its slot is withdrawn before the ack can ask for a job.
             return done.outcome
         self.delivery.take_over_output(*process.unsent_output)
         if job._stopping:

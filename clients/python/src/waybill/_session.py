@@ -87,6 +87,13 @@ class Session:
             errors = [channel._note_missing(error) for channel in self._channels]
             raise errors[0] from None
 
+    def next_jobs(self, count: int, attempt_id: str) -> Fields:
+        """Returns the same receive as a part of an ack."""
+        fields: Fields = {"session": self.name, "max": count, "attemptId": attempt_id}
+        if len(self._queues) == 1:
+            return fields | {"queue": self._queues[0]}
+        return fields | {"queues": self._queues}
+
     async def close(self) -> None:
         """Releases the unfinished jobs without using their attempts."""
         if len(self._channels) == 1:

@@ -38,6 +38,13 @@ class Slots:
         self._budget -= count
         return count
 
+    def exchange(self, finished: int, most: int) -> int:
+        """Frees slots and takes up to `most`, ahead of the callers that wait."""
+        self._free += finished
+        count = self.take(most)
+        self.release(0)
+        return count
+
     def put_back(self, count: int) -> None:
         """Returns slots in which no job has begun."""
         if count:

@@ -17,6 +17,7 @@ from ._feed import RECEIVE_JOBS, Feed, Receiver
 from ._job import StopReason
 from ._keeper_wire import Event
 from ._message import Message
+from ._next_jobs import NEXT_JOBS, Intake, NextJobs
 from ._outcomes import STUCK, Snooze, nack_for
 from ._schedule import keep_declared
 from ._session import Keeper, Session
@@ -56,6 +57,8 @@ class Worker:
         self._feeds, self._receiver = feeds, Receiver(feeds, self._begin)
         self._sessions = list(self._receiver.slots_by_session)
         self._limits = limits
+        intake = Intake(reserve=self._reserve_next, fill=self._fill_next, spawn=self._spawn)
+        self._next_jobs = {feed: NextJobs(feed, intake) for feed in feeds}
         self._concurrency = sum(slots.size for slots in {feed.slots for feed in feeds})
         self._board: Board | None = None
         self._unanswered = self._begun = 0
@@ -226,7 +229,7 @@ class Worker:
 
     async def _report(self, feed: Feed, attempt: Attempt, outcome: Outcome) -> None:
         """Sends an outcome at once, and frees the job's slot at the latest with the response."""
-        has_slot, timer = True, None
+        has_slot, timer, first_try = True, None, None
 
         def release() -> None:
             nonlocal has_slot
@@ -234,7 +237,9 @@ class Worker:
                 has_slot = False
                 self._free_slot(feed)
 
-        if outcome[0] == "ack" and self._unanswered < self._concurrency:
+        if outcome[0] == "ack" and self._asks_for_next(feed):
+            has_slot, first_try = False, self._next_jobs[feed]
+        elif outcome[0] == "ack" and self._unanswered < self._concurrency:
             # The next receive need not wait for the disk. The ack is still written first.
             self.loop.call_soon(release)
         elif self._unanswered < self._concurrency + SLOW_OUTCOMES_MAX:
@@ -243,7 +248,7 @@ class Worker:
             timer = self.loop.call_later(SLOW_OUTCOME_S, release)
         self._unanswered += 1
         try:
-            await attempt.report(*outcome)
+            await attempt.report(*outcome, first_try)
             release()
         finally:
             self._unanswered -= 1
@@ -252,6 +257,21 @@ class Worker:
 
     def _free_slot(self, feed: Feed) -> None:
         feed.slots.release()
+
+    def _asks_for_next(self, feed: Feed) -> bool:
+        # A worker whose outcomes are not stored must not take job after job.
+        is_behind = self._unanswered >= 2 * self._concurrency
+        # Sessions that take turns at the same slots must not keep them.
+        return not (is_behind or self._receiver.takes_turns or self._next_jobs[feed].is_refused())
+
+    def _reserve_next(self, feed: Feed, finished: int) -> int:
+        return feed.slots.exchange(finished, 0 if self._is_draining else NEXT_JOBS)
+
+    def _fill_next(self, feed: Feed, count: int, messages: list[Message]) -> None:
+        feed.slots.put_back(count - len(messages))
+        # After the worker's end, the close of its session releases the jobs.
+        if not self._has_ended.is_set():
+            self._receiver.pass_on(feed.session, messages)
 
     def _on_event(self, event: Event) -> None:
         if event.kind == "stop":

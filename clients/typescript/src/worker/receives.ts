@@ -6,6 +6,7 @@ import { POLL_MS } from "../connection.js";
 
 /** The most jobs in one response. */
 const RECEIVE_JOBS = 32;
+const NEXT_JOBS = 256;
 const RECEIVES_MAX = 8;
 /** The longest wait of one of several sessions. */
 const TURN_MS = 250;
@@ -52,6 +53,24 @@ export class Receives<Session> {
       return { session, max, waitMs: now - this.#receivedAt < TURN_MS ? 0 : TURN_MS };
     }
     return undefined;
+  }
+
+  /** Reserves some of the `slots` that have no job for an ack, and returns their number. */
+  reserveNext(slots: number): number {
+    const max = Math.max(Math.min(slots - this.#reserved, NEXT_JOBS), 0);
+    this.#reserved += max;
+    return max;
+  }
+
+  endNext(max: number): void {
+    this.#reserved -= max;
+  }
+
+  /** Passes the slots of an ack on to a receive, which repeats its question. */
+  repeatNext(session: Session, max: number): Receive<Session> {
+    const lane = this.#lanes.get(session);
+    if (lane) lane.receives++;
+    return { session, max, waitMs: 0 };
   }
 
   end({ session, max }: Receive<Session>, jobs: number, now: number): void {

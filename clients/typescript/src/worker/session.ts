@@ -92,6 +92,15 @@ export class Session {
     }
   }
 
+  /** Returns the same receive as a part of an ack. */
+  next(max: number, attemptId: string): wire.NextJobs {
+    const session = this.#name;
+    const queues = this.#queues;
+    return queues
+      ? { session, queues, max, attemptId }
+      : { session, queue: this.first.name, max, attemptId };
+  }
+
   /** Lets the next streams tell the server how many slots are stuck. */
   setStuck(count: number): void {
     this.#hold.setStuck(count);

@@ -10,6 +10,7 @@ import type * as wire from "../wire.js";
 import type { SessionEvent } from "./keeper-messages.js";
 import { Keeper } from "./keeper.js";
 import { CLEANUP_MS, RELEASE, STUCK } from "./limits.js";
+import { NextJobs } from "./next-jobs.js";
 import type { Config } from "./options.js";
 import { type Receive, Receives } from "./receives.js";
 import { type Attempt, LocalRunner, type Runner } from "./runner.js";
@@ -56,6 +57,21 @@ export class Worker {
   readonly #stuck = new Set<RunningJob>();
   readonly #disconnected = new Set<Session>();
   readonly #hasJobs = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  readonly #next = new NextJobs({
+    reserve: (attemptId) => {
+      const max = this.#state === "working" ? this.#receives.reserveNext(this.#slots()) : 0;
+      return max > 0 ? this.#onlySession.next(max, attemptId) : undefined;
+    },
+    fill: ({ max }, messages) => {
+      this.#receives.endNext(max);
+      if (!this.#end.signal.aborted) this.#begin(this.#onlySession, messages);
+    },
+    repeat: ({ max, attemptId }) => {
+      const receive = this.#receives.repeatNext(this.#onlySession, max);
+      this.#receive(receive, 0, attemptId).catch(this.#fail);
+    },
+    onChange: () => this.#plan(),
+  });
   #keeper?: Keeper;
   #runner?: Runner;
   #state: "starting" | "working" | "draining" | "stopping" = "starting";
@@ -74,7 +90,7 @@ export class Worker {
     setMaxListeners(0, signal, this.#draining.signal);
     this.#sources = queues.map((served) => ({
       ...served,
-      reports: newReports(served.queue.connection, signal),
+      reports: newReports(served.queue.connection, signal, this.#next.postAcks),
     }));
     this.#groups = bySession(this.#sources);
     this.#name = newWorkerName(this.#groups.length);
@@ -120,6 +136,10 @@ export class Worker {
 
   get #queueNames(): string {
     return this.#sources.map(({ queue }) => queue.name).join(", ");
+  }
+
+  get #onlySession(): Session {
+    return this.#sessions[0] as Session;
   }
 
   #log(text: string): void {
@@ -291,6 +311,7 @@ export class Worker {
     const isIdle = this.#running.size === this.#stuck.size;
     const isDone =
       isIdle &&
+      !this.#next.isPending &&
       (this.#begunJobs >= maxJobs || this.#receives.wereEmptyAfter(this.#idleSince + maxIdleMs));
     if (this.#stuck.size > 0 && (isDone || this.#stuck.size >= concurrency)) {
       const ids = [...this.#stuck].slice(0, 10).map(({ message }) => message.messageId);
@@ -302,10 +323,7 @@ export class Worker {
     if (isDone) return this.#drain();
 
     const now = performance.now();
-    // Each slot may ask for its next job while one outcome is in flight.
-    const busy = this.#running.size + Math.max(0, this.#unsettled - concurrency);
-    const capacity = Math.min(concurrency, this.#runner?.capacity ?? 0);
-    const slots = Math.min(capacity - busy, maxJobs - this.#begunJobs);
+    const slots = this.#slots();
     const idleLeftMs = isIdle ? this.#idleSince + maxIdleMs - now : maxIdleMs;
     const waitMsMax = Math.max(Math.ceil(idleLeftMs), IDLE_WAIT_MS_MIN);
     for (let receive; (receive = this.#receives.begin(slots, now));) {
@@ -313,16 +331,30 @@ export class Worker {
     }
   }
 
-  async #receive(receive: Receive<Session>, waitMs: number): Promise<void> {
+  /** Returns the number of jobs that could begin, including those that are requested. */
+  #slots(): number {
+    const { concurrency, maxJobs } = this.config;
+    // Each slot may ask for its next job while one outcome is in flight.
+    const busy =
+      this.#running.size + this.#next.keptSlots + Math.max(0, this.#unsettled - concurrency);
+    const capacity = Math.min(concurrency, this.#runner?.capacity ?? 0);
+    return Math.min(capacity - busy, maxJobs - this.#begunJobs);
+  }
+
+  async #receive(receive: Receive<Session>, waitMs: number, attemptId = randomId()): Promise<void> {
     const { session, max } = receive;
     const { connection } = session.first;
     const { signal } = this.#end;
-    const request = { max, waitMs, attemptId: randomId() };
+    const request = { max, waitMs, attemptId };
     const earlierAck = this.#lastAck;
     const messages = await connection.repeat(() => session.receive(request, signal), signal);
     // A new job may block or kill the process, and must not take a finished one with it.
     if (earlierAck && this.#unsettled > 0) await atMost(REPORT_WAIT_MS, earlierAck);
     this.#receives.end(receive, messages.length, performance.now());
+    this.#begin(session, messages);
+  }
+
+  #begin(session: Session, messages: wire.Received[]): void {
     if (messages.length > 0) this.#hasJobs[0] = 1;
     for (const message of messages) void this.#process(session, message);
     this.#plan();
@@ -339,9 +371,14 @@ export class Worker {
     if (attempt) this.#begunJobs++;
     try {
       const outcome: Outcome | undefined = attempt ? await attempt.run() : ["nack", RELEASE];
-      if (outcome?.[0] === "ack") this.#lastAck = this.#report(source, message, outcome);
-      // The server should know of a failure before it chooses this worker's next job.
-      else if (outcome) await atMost(REPORT_WAIT_MS, this.#report(source, message, outcome));
+      if (outcome?.[0] === "ack") {
+        // Several sessions take turns at the slots, so none may keep them.
+        if (this.#groups.length === 1) this.#next.keep(message);
+        this.#lastAck = this.#report(source, message, outcome);
+      } else if (outcome) {
+        // The server should know of a failure before it chooses this worker's next job.
+        await atMost(REPORT_WAIT_MS, this.#report(source, message, outcome));
+      }
     } catch (error) {
       this.#fail(error);
     }

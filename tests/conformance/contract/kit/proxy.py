@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from forwarder import CHUNK, Forwarder
 
 REQUEST_LINE = re.compile(rb"[A-Z]+ (/\S*) HTTP/1\.1\r\n")
-PAGE = b"HTTP/1.1 %d Refused\r\nconnection: close\r\ncontent-length: 6\r\n\r\n<html>"
+PAGE = b"HTTP/1.1 %d Refused\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%b"
 
 
 @dataclass
@@ -19,6 +19,7 @@ class Fault:
     call: bytes
     marker: bytes = b""
     status: int = 502  # of the page with which the proxy refuses
+    page: bytes = b"<html>"
     has_struck: bool = False
     release: threading.Event = field(default_factory=threading.Event)  # ends a delay
 
@@ -55,7 +56,7 @@ class Proxy(Forwarder):
         self.paths[pair] = line[1]
         fault = self._strike(("refuse", "lose request"), pair, data)
         if fault and fault.kind == "refuse":
-            pair[0].sendall(PAGE % fault.status)
+            pair[0].sendall(PAGE % (fault.status, len(fault.page), fault.page))
         return not fault
 
     def _passes_response(self, pair, data):

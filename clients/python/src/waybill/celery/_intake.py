@@ -194,6 +194,26 @@ class Lane(Worker):
         self.slots -= 1
         self._intake.changed.set()
 
+    def _asks_for_next(self, feed: Feed) -> bool:
+        """Ranked queues are asked one by one, and `basic_get` wants no further job."""
+        return bool(self._hand_over) and not self._ranks and super()._asks_for_next(feed)
+
+    def _reserve_next(self, feed: Feed, finished: int) -> int:
+        """Takes no free slot, since a waiting receive asks for those. The limit may have fallen."""
+        intake = self._intake
+        surplus = max(sum(lane.slots for lane in intake.lanes) - intake.limit(), 0)
+        count = 0 if self._is_draining else max(finished - surplus, 0)
+        self.slots -= finished - count
+        intake.changed.set()
+        return count
+
+    def _fill_next(self, feed: Feed, count: int, messages: list[Message]) -> None:
+        self.slots -= count
+        if not self._has_ended.is_set():
+            for message in messages:
+                self._lease(message)
+        self._intake.changed.set()
+
     def _on_pod_deleted(self) -> None:
         self._intake.on_pod_deleted()
 

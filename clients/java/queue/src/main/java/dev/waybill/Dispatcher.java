@@ -11,6 +11,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -18,7 +19,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import org.slf4j.MDC;
 
 /** The inside of a worker: it receives jobs, runs each on a thread, and stops them when it must. */
-final class Dispatcher implements Session.Owner {
+final class Dispatcher implements Session.Owner, NextJobs.Intake {
   /** The time that a stopped job has for its cleanup. */
   private static final long CLEANUP_MS = 10_000;
 
@@ -42,6 +43,7 @@ final class Dispatcher implements Session.Owner {
   private final Map<String, JobQueue> queues = new HashMap<>();
   private final Settings settings;
   private final Slots slots;
+  private final NextJobs nextJobs;
   private final Reports reports;
   private final ExecutorService threads =
       Executors.newCachedThreadPool(Threads.named("waybill-job"));
@@ -55,7 +57,9 @@ final class Dispatcher implements Session.Owner {
     session =
         new Session(served.stream().map(queue -> queue.remote).toList(), settings.concurrency());
     slots = new Slots(settings.concurrency());
-    reports = new Reports(served.get(0).remote.connection);
+    Connection connection = served.get(0).remote.connection;
+    nextJobs = new NextJobs(connection, session, slots, this);
+    reports = new Reports(connection, nextJobs);
   }
 
   /** Works until a drain has ended. */
@@ -163,18 +167,40 @@ final class Dispatcher implements Session.Owner {
   private void receive() throws InterruptedException {
     for (int count = slots.reserve(); count > 0; count = slots.reserve()) {
       Future<?> earlierAck = lastAck;
-      List<Job> jobs = new ArrayList<>();
-      for (JsonNode message : session.receive(count)) {
-        jobs.add(new Job(queues.get(message.path("topic").asText()), message, reports));
-      }
+      JsonNode messages = session.receive(count);
       // A new job may kill the process, and must not take a finished one with it.
       awaitBriefly(earlierAck);
-      if (slots.fill(count, jobs)) {
-        jobs.forEach(this::begin);
-      } else {
-        // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
-        jobs.forEach(job -> report(job, Outcome.snooze(0)));
-      }
+      fill(count, messages);
+    }
+  }
+
+  @Override
+  public void fill(int count, JsonNode messages) {
+    List<Job> jobs = new ArrayList<>();
+    for (JsonNode message : messages) {
+      jobs.add(new Job(queues.get(message.path("topic").asText()), message, reports));
+    }
+    if (slots.fill(count, jobs)) {
+      jobs.forEach(this::begin);
+    } else {
+      // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
+      jobs.forEach(job -> report(job, Outcome.snooze(0)));
+    }
+  }
+
+  @Override
+  public void repeat(int count, String attemptId) {
+    try {
+      spawn(
+          () -> {
+            Future<?> earlierAck = lastAck;
+            JsonNode messages = session.receive(count, 0, attemptId);
+            awaitBriefly(earlierAck);
+            fill(count, messages);
+          });
+    } catch (OutOfMemoryError | RejectedExecutionException error) {
+      // The end of the session releases the jobs.
+      fail(error);
     }
   }
 
@@ -207,8 +233,11 @@ final class Dispatcher implements Session.Owner {
   }
 
   private Future<?> report(Job job, Outcome outcome) {
-    CompletableFuture<?> settled = reports.settle(job, outcome);
     slots.addUnsettled(1);
+    if (outcome.isAck()) {
+      nextJobs.keep(job);
+    }
+    CompletableFuture<?> settled = reports.settle(job, outcome);
     return settled.handle(
         (reason, error) -> {
           if (error != null) {

@@ -13,14 +13,21 @@ final class Reports {
   private static final long PATIENCE_MS = 500;
 
   /** A slow broker must not hold up the reports to the others. */
-  private record Lane(String verb, String broker) {}
+  private record Lane(String verb, String queue, String broker) {}
+
+  /** Makes one request with acks, to which it may add. */
+  interface AckSender {
+    JsonNode send(ObjectNode body) throws InterruptedException;
+  }
 
   final Connection connection;
   private final Map<Lane, Batcher> batchers = new ConcurrentHashMap<>();
+  private final AckSender acks;
   private volatile boolean isClosed;
 
-  Reports(Connection connection) {
+  Reports(Connection connection, AckSender acks) {
     this.connection = connection;
+    this.acks = acks;
   }
 
   /** Yields null, or why the job must stop. */
@@ -67,7 +74,7 @@ final class Reports {
       String verb, JsonNode message, ObjectNode fields, long timeoutMs) {
     // A delivery is TOPIC:BROKER:QUEUE:OFFSET:TIME.
     String[] delivery = message.path("delivery").asText().split(":", 3);
-    Lane lane = new Lane(verb, delivery.length > 1 ? delivery[1] : "");
+    Lane lane = new Lane(verb, delivery[0], delivery.length > 1 ? delivery[1] : "");
     Batcher batcher =
         batchers.computeIfAbsent(
             lane, unused -> new Batcher(PATIENCE_MS, entries -> submit(verb, entries)));
@@ -81,7 +88,9 @@ final class Reports {
     }
     ObjectNode body = Json.object().put("partial", true);
     body.putArray("entries").addAll(entries);
-    return connection.request("POST", "/leases/" + verb, body).path("results");
+    JsonNode response =
+        verb.equals("ack") ? acks.send(body) : connection.request("POST", "/leases/" + verb, body);
+    return response.path("results");
   }
 
   private static Stopped.Reason stopReasonOf(Throwable error) {

@@ -84,8 +84,17 @@ final class Session {
 
   /** Waits for up to {@code max} jobs, through any outage. */
   JsonNode receive(int max) throws InterruptedException {
-    ObjectNode body = body().put("max", max).put("waitMs", Connection.POLL_MS);
-    body.put("attemptId", Call.randomId());
+    return receive(max, Connection.POLL_MS, Call.randomId());
+  }
+
+  /** Returns the same receive as a part of an ack. */
+  ObjectNode next(int max, String attemptId) {
+    ObjectNode next = body().put("session", name).put("max", max).put("attemptId", attemptId);
+    return isSingle() ? next.put("queue", queues.get(0).name) : next;
+  }
+
+  JsonNode receive(int max, long waitMs, String attemptId) throws InterruptedException {
+    ObjectNode body = body().put("max", max).put("waitMs", waitMs).put("attemptId", attemptId);
     if (isSingle()) {
       body.put("session", name);
     }

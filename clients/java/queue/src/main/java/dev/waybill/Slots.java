@@ -1,9 +1,11 @@
 package dev.waybill;
 
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
@@ -13,6 +15,7 @@ final class Slots {
   /** The most jobs in one response. */
   static final int RECEIVE_JOBS = 32;
 
+  private static final int NEXT_JOBS = 256;
   private static final int EARLY_STOPS_MAX = 1024;
 
   /** How far a job is on its way from a stop to being given up. */
@@ -35,6 +38,9 @@ final class Slots {
   /** By delivery. A stop travels on the stream, and may overtake its job. */
   private final Map<String, Stopped.Reason> earlyStops = new LinkedHashMap<>();
 
+  /** The receipt handles of the acks that keep a slot for the next job. */
+  private final Set<String> kept = new HashSet<>();
+
   private int reserved;
   private int unsettled;
 
@@ -48,6 +54,27 @@ final class Slots {
       wait();
     }
     int count = isDraining() ? 0 : Math.min(free(), RECEIVE_JOBS);
+    reserved += count;
+    onChange();
+    return count;
+  }
+
+  /** Passes the slot of a job on to its ack, which counts as unsettled already. */
+  synchronized void keep(Job job) {
+    // A worker whose outcomes are not stored must not take job after job.
+    if (unsettled <= 2L * concurrency && jobs.remove(job) != null) {
+      kept.add(job.message.path("receiptHandle").asText());
+    }
+  }
+
+  /** Reserves the slots of these acks and the free ones. Returns 0 in a drain. */
+  synchronized int reserveNext(List<String> handles) {
+    int free = Math.max(free(), 0);
+    int before = kept.size();
+    handles.forEach(kept::remove);
+    // A repeated ack has given its slot up, so a broker that is down holds it only once.
+    int own = before - kept.size();
+    int count = own == 0 || isDraining() ? 0 : Math.min(own + free, NEXT_JOBS);
     reserved += count;
     onChange();
     return count;
@@ -132,7 +159,7 @@ final class Slots {
 
   /** Each slot may ask for its next job while one outcome is in flight. */
   private int free() {
-    return concurrency - jobs.size() - reserved - Math.max(0, unsettled - concurrency);
+    return concurrency - jobs.size() - kept.size() - reserved - Math.max(0, unsettled - concurrency);
   }
 
   private void onChange() {
