@@ -3,11 +3,13 @@
 import contextlib
 import http.client
 import json
+import re
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import ports, servers
+from harness import needs, ports, servers
 from harness.command import WAYBILL, kill, running, waybill
 from harness.waiting import until
 
@@ -19,10 +21,11 @@ HOUR_MS = 3_600_000
 
 
 class Cluster:
-    def __init__(self, folder, stack):
+    def __init__(self, folder, stack, **keys):
         self.stack, self.remoting_port = stack, ports.address().rpartition(":")[2]
         self.brokers = [
-            stack.enter_context(servers.broker(folder / name, brokerName=name)) for name in NAMES
+            stack.enter_context(servers.broker(folder / name, brokerName=name, **keys))
+            for name in NAMES
         ]
         addresses = [broker.address for broker in self.brokers]
         self.admin = remoting.Admin(",".join(addresses))
@@ -140,3 +143,43 @@ def test_jobs_behind_a_suspect(cluster):
         lambda: f"both jobs wait for the suspect: {cluster.describe('jobs')}",
         lambda: cluster.describe("jobs") == ([2], {"suspect": 2}),
     )
+
+
+def test_a_simple_consumers_jobs_from_two_brokers_count_together(folder, stack):
+    needs.grpc()
+    from rawclient import RawClient
+
+    cluster = Cluster(folder, stack, clientGoneAfter=3_000)
+    cluster.create("jobs", retry_max_times=0)
+    cluster.send("jobs", cluster.brokers[:2])
+
+    def connect():
+        client = stack.enter_context(RawClient(cluster.sidecar.address, language="JAVA"))
+        client.open(client.consumer_settings("jobs", "jobs"))
+        return client
+
+    def next_job(client):
+        def receive():
+            return client.receive("jobs", "jobs", invisible_s=3_600, batch=1, deadline_s=60)[1]
+
+        return until("a job arrives", receive)[0].system_properties.receipt_handle
+
+    dying = connect()
+    for _ in range(2):
+        next_job(dying)
+    dying.close()
+
+    # A job that was blamed for the death has used its only attempt, and would not arrive.
+    survivor = connect()
+    first = next_job(survivor)
+    with ThreadPoolExecutor() as pool:
+        second = pool.submit(next_job, survivor)
+
+        def is_withheld():
+            assert not second.done(), "the consumer has got both suspects"
+            metrics = servers.fetch(cluster.sidecar.admin, "/metrics")[1].decode()
+            return re.search(r"^waybill_messages_undelivered_total [1-9]", metrics, re.MULTILINE)
+
+        until("the sidecar withholds the other suspect", is_withheld)
+        survivor.ack("jobs", "jobs", first)
+        second.result()

@@ -129,6 +129,11 @@ impl MessageService {
         self.inner.routes.clone()
     }
 
+    /// Returns whether the routes have named more than one broker.
+    pub(crate) fn knows_several_brokers(&self) -> bool {
+        self.inner.routes.knows_several_brokers()
+    }
+
     /// Returns a newer route if the rejection of a send or pop suggests that `used` is outdated.
     ///
     /// Such a request had no effect, so it can be retried.

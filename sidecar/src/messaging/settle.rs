@@ -229,8 +229,14 @@ impl Messaging {
             self.receipts.set_nack_cause(holder, handle, cause);
         }
         match update {
-            LeaseUpdate::Extend { .. } => None,
-            _ => self.messages.slots().finishing(holder, handle),
+            LeaseUpdate::Extend { ms, .. } => {
+                self.receipts.extend_chosen(holder, handle, ms);
+                None
+            }
+            _ => {
+                self.receipts.end_chosen(holder, handle);
+                self.messages.slots().finishing(holder, handle)
+            }
         }
     }
 

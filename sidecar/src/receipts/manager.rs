@@ -1,5 +1,6 @@
 //! The receipt manager's public interface: the core under a lock, driven by a background task.
 
+use std::sync::atomic::Ordering;
 use std::{sync::Arc, time::Duration};
 
 use prometheus_client::registry::Registry;
@@ -94,6 +95,41 @@ impl Receipts {
             }
             Some(registered)
         })
+    }
+
+    /// Counts leases whose duration their client has chosen, if [`Self::admits`] allows them.
+    #[must_use = "messages that were not admitted must be released"]
+    pub fn count_offer<'a>(
+        &self,
+        holder: Holder<'_>,
+        handles: impl Iterator<Item = &'a ReceiptHandle>,
+        invisible_ms: i64,
+        offer: Offer<'_>,
+    ) -> bool {
+        self.shared.has_chosen.store(true, Ordering::Relaxed);
+        self.shared.with(|core, now| {
+            let is_admitted = core.admits(now, holder.client, offer);
+            if is_admitted {
+                core.count_chosen(now, holder, handles, invisible_ms, offer.leases_max);
+            }
+            is_admitted
+        })
+    }
+
+    /// Records that a client wants its lease to end in `invisible_ms`, if it is only counted.
+    pub fn extend_chosen(&self, holder: Holder<'_>, handle: &ReceiptHandle, invisible_ms: i64) {
+        if self.shared.has_chosen.load(Ordering::Relaxed) {
+            self.shared.with(|core, now| {
+                core.extend_chosen(holder, handle, now.saturating_add(invisible_ms));
+            });
+        }
+    }
+
+    /// Records that a client has finished a job, if its lease is only counted.
+    pub fn end_chosen(&self, holder: Holder<'_>, handle: &ReceiptHandle) {
+        if self.shared.has_chosen.load(Ordering::Relaxed) {
+            self.shared.with(|core, _| core.end_chosen(holder, handle));
+        }
     }
 
     /// Returns whether a client may get these messages beside those from other brokers.
@@ -241,7 +277,8 @@ impl Receipts {
     /// Returns whether a client has more than one unfinished message.
     #[must_use]
     pub fn has_several(&self, client: &str) -> bool {
-        self.shared.read(|core, _| core.has_several(client))
+        self.shared
+            .read(|core, now| core.has_several(client) || core.has_several_chosen(now, client))
     }
 
     /// Returns the number of earlier deliveries, or `None` if the lease is untracked.

@@ -1,6 +1,7 @@
 //! The locked core, its clock and the wakeups of its tasks.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tokio::{
@@ -56,6 +57,8 @@ impl State {
 pub(super) struct Shared {
     state: Mutex<State>,
     started: Instant,
+    /// Spares acks a lock until a lease with a chosen duration has been counted.
+    pub(super) has_chosen: AtomicBool,
     /// Wakes the driver.
     pub(super) wake: Notify,
     /// Signals that handles were rejected or shed.
@@ -76,6 +79,7 @@ impl Shared {
                 asleep_until: i64::MAX,
             }),
             started: Instant::now(),
+            has_chosen: AtomicBool::new(false),
             wake: Notify::new(),
             overload: Notify::new(),
             outlived: Notify::new(),

@@ -183,6 +183,11 @@ impl Routes {
         self.inner.all_sources().into_iter().map(with_number).collect()
     }
 
+    /// Returns whether the routes have named more than one broker.
+    pub(crate) fn knows_several_brokers(&self) -> bool {
+        self.inner.brokers.read().len() > 1
+    }
+
     /// Returns the sorted names of all brokers seen in any route.
     pub(crate) fn known_brokers(&self) -> Vec<String> {
         let mut names: Vec<String> = self.inner.brokers.read().keys().cloned().collect();

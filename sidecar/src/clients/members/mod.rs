@@ -74,6 +74,11 @@ impl Members {
         self.with(id, |member| member.popped_in < Some(generation)) == Some(true)
     }
 
+    /// Returns whether a client is a member that has registered.
+    pub(crate) fn has_session(&self, client: &str) -> bool {
+        self.table.lock().has_session(client)
+    }
+
     /// Returns whether any consumer has connected since the start.
     pub(crate) fn has_had_member(&self) -> bool {
         self.table.lock().has_had_member()

@@ -170,6 +170,10 @@ pub(super) struct MemberTable {
 }
 
 impl MemberTable {
+    pub(super) fn has_session(&self, client: &str) -> bool {
+        self.clients.get(client).is_some_and(|client| client.kind == ClientKind::Session)
+    }
+
     /// Adds a client to a group, unless the table is full. A known member keeps its slots.
     pub(super) fn join(&mut self, now_ms: i64, kind: ClientKind, terms: MemberTerms<'_>) {
         if let Some(client) = self.clients.get_mut(terms.client) {

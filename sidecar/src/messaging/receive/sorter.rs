@@ -55,7 +55,16 @@ impl MessageSorter<'_> {
             slots.set_opening(result.opening);
         }
         let holder = self.pop.holder();
-        match self.context.register(holder, &messages, offer, self.lease, slots) {
+        let handles = messages.iter().map(|message| &message.handle);
+        let is_admitted = !self.counts_leases()
+            || self.context.receipts.count_offer(holder, handles, self.lease.invisible_ms, offer);
+        let registration = if is_admitted {
+            self.context.register(holder, &messages, offer, self.lease, slots)
+        } else {
+            drop(slots);
+            None
+        };
+        match registration {
             // The receipt manager is already releasing the messages.
             Some(registered) if registered.client_gone => {}
             Some(_) => {
@@ -86,6 +95,16 @@ impl MessageSorter<'_> {
             }
         }
         Err(Problem::NoNewMessage)
+    }
+
+    /// Returns whether these are a simple consumer's leases, to be counted over all brokers.
+    ///
+    /// A single broker counts for itself, and a caller without a session may ack at any sidecar.
+    fn counts_leases(&self) -> bool {
+        self.pop.named
+            && self.lease.mode.is_none()
+            && self.context.messages.knows_several_brokers()
+            && self.context.sessions.members().has_session(&self.pop.client_id)
     }
 
     /// Has the messages released if it turns out that the client has discarded them.

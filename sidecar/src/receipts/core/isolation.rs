@@ -1,7 +1,7 @@
 //! Isolates suspects, messages whose holder died, across brokers.
 //!
-//! A broker limits the load of a suspect's holder, but it sees only its own leases, and a push
-//! consumer polls all brokers at once. The sidecar therefore applies each limit to the total.
+//! A broker limits the load of a suspect's holder, but it sees only its own leases, and a
+//! consumer receives from all brokers. The sidecar therefore applies each limit to the total.
 //! The sessions of a worker with several queues die together, so they have one total.
 
 use std::{collections::HashMap, sync::Arc};
@@ -11,6 +11,7 @@ use waybill_protocol::internal::sessions::worker_key;
 
 use super::{
     Id, ReceiptTable,
+    chosen_leases::MessageKey,
     entry::{DueAction, TrackedLease},
 };
 use crate::batching::Cause;
@@ -27,8 +28,18 @@ pub(super) type IsolatedClients = HashMap<Arc<str>, Isolation>;
 pub(super) struct Isolation {
     /// Leases that limit the client's load, each with its limit.
     pub(super) limits: Vec<(Id, usize)>,
+    /// The same for the leases whose durations the client has chosen.
+    chosen_limits: Vec<(MessageKey, usize)>,
     /// Until then the client gets only suspects, which a busy broker would otherwise starve.
     reserved_until: i64,
+}
+
+impl Isolation {
+    /// Returns the lowest limit, if the client has a suspect.
+    fn limit(&self) -> Option<usize> {
+        let tracked = self.limits.iter().map(|(_, max)| *max);
+        tracked.chain(self.chosen_limits.iter().map(|(_, max)| *max)).min()
+    }
 }
 
 impl ReceiptTable {
@@ -99,14 +110,17 @@ impl ReceiptTable {
         if offer.leases_max.is_none() && isolation.is_some_and(|it| now < it.reserved_until) {
             return false;
         }
-        let limits = isolation.iter().flat_map(|it| &it.limits).map(|(_, max)| *max);
-        let Some(max) = limits.chain(offer.leases_max).min() else { return true };
+        let limit = isolation.and_then(Isolation::limit);
+        let Some(max) = limit.into_iter().chain(offer.leases_max).min() else { return true };
         // A broker knows its own leases better: it sees acks through other sidecars, for example.
         let is_known_to_broker = |entry: &TrackedLease| {
             self.names.targets.get(entry.target).is_some_and(|it| *it.broker == *offer.broker)
         };
-        let fits = self.unfinished_of_worker(client).count() + offer.messages <= max
-            || self.unfinished_of_worker(client).all(is_known_to_broker);
+        let leases =
+            self.unfinished_of_worker(client).count() + self.chosen.live(now, client).count();
+        let fits = leases + offer.messages <= max
+            || (self.unfinished_of_worker(client).all(is_known_to_broker)
+                && self.chosen.live(now, client).all(|key| key.is_at(offer.broker)));
         if !fits && offer.leases_max.is_some() {
             let visible_at = now.saturating_add(self.policy.clear_invisible_ms);
             self.isolation_of(client).reserved_until = visible_at.saturating_add(RESERVED_MS);
@@ -117,7 +131,43 @@ impl ReceiptTable {
     /// Returns whether a client works on a suspect that limits its load.
     pub fn has_suspect(&mut self, now: i64, client: &str) -> bool {
         self.end_isolations(now);
-        self.isolated.get(&*worker_key(client)).is_some_and(|it| !it.limits.is_empty())
+        self.isolated.get(&*worker_key(client)).and_then(Isolation::limit).is_some()
+    }
+
+    /// Counts admitted leases that nobody renews. `max` limits the client while it has one of them.
+    pub fn count_chosen<'a>(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        handles: impl Iterator<Item = &'a ReceiptHandle>,
+        invisible_ms: i64,
+        max: Option<usize>,
+    ) {
+        for handle in handles {
+            let key = MessageKey::of(holder, handle);
+            self.chosen.add(now, holder.client, key, now.saturating_add(invisible_ms));
+            if let Some(max) = max {
+                let isolation = self.isolation_of(holder.client);
+                isolation.chosen_limits.push((key, max));
+                isolation.reserved_until = 0;
+            }
+        }
+    }
+
+    /// Moves the deadline of such a lease.
+    pub fn extend_chosen(&mut self, holder: Holder<'_>, handle: &ReceiptHandle, deadline: i64) {
+        self.chosen.extend(holder.client, MessageKey::of(holder, handle), deadline);
+    }
+
+    /// Stops counting such a lease.
+    pub fn end_chosen(&mut self, holder: Holder<'_>, handle: &ReceiptHandle) {
+        self.chosen.remove(holder.client, MessageKey::of(holder, handle));
+    }
+
+    /// Returns whether a client has more than one such lease.
+    #[must_use]
+    pub fn has_several_chosen(&self, now: i64, client: &str) -> bool {
+        self.chosen.live(now, client).nth(1).is_some()
     }
 
     /// Limits a client to `max` leases while it has one of these registered leases.
@@ -137,9 +187,10 @@ impl ReceiptTable {
 
     fn end_isolations(&mut self, now: i64) {
         let mut isolated = std::mem::take(&mut self.isolated);
-        isolated.retain(|_, isolation| {
+        isolated.retain(|worker, isolation| {
             isolation.limits.retain(|(id, _)| self.unfinished_entry(*id).is_some());
-            !isolation.limits.is_empty() || now < isolation.reserved_until
+            isolation.chosen_limits.retain(|(key, _)| self.chosen.is_live(now, worker, *key));
+            isolation.limit().is_some() || now < isolation.reserved_until
         });
         self.isolated = isolated;
     }

@@ -20,6 +20,7 @@
 mod ack;
 mod adoption;
 mod buffer_time;
+mod chosen_leases;
 mod completions;
 mod counters;
 mod entry;
@@ -50,6 +51,7 @@ pub use self::{
     renew::{Batch, BatchItem, Invisibility, Limits, OutlivedLease, RenewalStep},
 };
 use self::{
+    chosen_leases::ChosenLeases,
     completions::DeliveryOrder,
     entry::{DueAction, NONE, QueueState, Slab, TrackedLease},
     interner::Names,
@@ -130,6 +132,7 @@ pub struct ReceiptTable {
     /// Leases that exceeded the processing time limit and are not logged yet.
     outlived: Vec<OutlivedLease>,
     isolated: IsolatedClients,
+    chosen: ChosenLeases,
     counters: Counters,
     by_action: [u64; DueAction::ALL],
     in_flight: u64,
@@ -162,6 +165,7 @@ impl ReceiptTable {
             confirmed_until: i64::MIN,
             outlived: Vec::new(),
             isolated: IsolatedClients::new(),
+            chosen: ChosenLeases::default(),
             counters: Counters::default(),
             by_action: [0; DueAction::ALL],
             in_flight: 0,

@@ -90,6 +90,7 @@ impl ReceiptTable {
         handles: Vec<ReceiptHandle>,
     ) {
         for handle in handles {
+            self.end_chosen(holder, &handle);
             if let Some(id) = self.find_delivery(holder, &handle).and_then(|slot| self.id_of(slot))
             {
                 self.start_release(now, id, true);
@@ -130,6 +131,7 @@ impl ReceiptTable {
         visible_at: i64,
     ) {
         for handle in handles {
+            self.end_chosen(holder, &handle);
             self.track_for_release(now, holder, rule, &handle);
             let slot = self.find_delivery(holder, &handle);
             if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
