@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::group_settings::TOPICS;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::remoting::inspect::GroupClient;
 use waybill_protocol::remoting::{BufferHarm, Opening, Slots};
 
@@ -57,7 +58,9 @@ impl Receiver {
             Some(member) => member.slots.is_some() && !self.limits.epochs.knows(name, id),
             None => id.is_empty(),
         };
-        if !clients.is_empty() && !clients.keys().any(is_guessed) {
+        // A job queue's workers state their concurrency, unless one turns out to be RocketMQ's.
+        let expects_guess = clients.is_empty() && !is_queue_group(&group.config.attributes);
+        if !expects_guess && !clients.keys().any(is_guessed) {
             return None;
         }
         let priorities = || self.reads_priorities(group).then_some(BufferHarm::Priorities);

@@ -291,3 +291,12 @@ fn a_group_that_a_buffer_would_harm_is_told_to_set_a_number_of_slots() {
     }
     assert_eq!(waybill.admin(&["group", "create", "plain"]).err, "");
 }
+
+#[test]
+fn a_job_queue_without_workers_is_not_told_to_set_slots() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    assert_eq!(waybill.admin(&["queue", "create", "q", "--rate-limit=2"]).err, "");
+    assert_eq!(waybill.admin(&["group", "update", "q", "--max-rate=3"]).err, "");
+    assert!(!waybill.admin(&["group", "describe", "q"]).out.contains("number of slots"));
+}
