@@ -27,7 +27,7 @@ use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    Context, Events, Intervals, PendingDeletions, Rollouts, UnwrittenUsers,
+    Context, Events, Intervals, MarkedPods, PendingDeletions, Rollouts, UnwrittenUsers,
 };
 use waybill_operator::webhook::{self, Source, Webhook};
 use waybill_operator::{Scope, crds, names, run};
@@ -206,6 +206,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
         unresponsive: UnresponsiveBrokers::default(),
         pending_deletions: PendingDeletions::default(),
         unwritten_users: UnwrittenUsers::default(),
+        marked_pods: MarkedPods::default(),
         rollouts: Rollouts::default(),
         fence: LeadershipFence::default(),
         address: Arc::new(names::remoting),

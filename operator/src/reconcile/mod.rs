@@ -73,7 +73,7 @@ pub use proxy::{on_proxy_error, reconcile_proxy};
 pub(crate) use unreadable::UnreadableReporter;
 pub use user::{on_user_error, reconcile_user};
 pub(crate) use worker_keys::worker_keys;
-pub use workloads::Workloads;
+pub use workloads::{MarkedPods, Workloads};
 
 /// Returns the remoting address (host:port) of a broker, given its Broker and number.
 pub type Address = Arc<dyn Fn(&Broker, i32) -> String + Send + Sync>;
@@ -97,6 +97,8 @@ pub struct Context {
     pub pending_deletions: PendingDeletions,
     /// Proxies whose users file cannot be written.
     pub unwritten_users: UnwrittenUsers,
+    /// Pods that may have the marks of busy workers.
+    pub marked_pods: MarkedPods,
     /// Keeps two upgrades from starting at once.
     pub rollouts: Rollouts,
     /// Tracks whether this operator is certain to be the leader.

@@ -21,8 +21,8 @@ use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    ApiError, BrokerResource, Context, Events, Intervals, KindContext, PendingDeletions, Rollouts,
-    UnwrittenUsers, count_groups, reconcile, reconcile_broker,
+    ApiError, BrokerResource, Context, Events, Intervals, KindContext, MarkedPods,
+    PendingDeletions, Rollouts, UnwrittenUsers, count_groups, reconcile, reconcile_broker,
 };
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::codes::{request, response};
@@ -243,6 +243,7 @@ impl Rig {
             unresponsive: UnresponsiveBrokers::default(),
             pending_deletions: self.pending_deletions.clone(),
             unwritten_users: self.unwritten_users.clone(),
+            marked_pods: MarkedPods::default(),
             rollouts: Rollouts::default(),
             fence: LeadershipFence::default(),
             address: Arc::new(move |_broker, number| {

@@ -69,6 +69,11 @@ impl Marks {
         marks
     }
 
+    /// Returns whether the operator has set any of the annotations.
+    pub(super) fn has_any(&self) -> bool {
+        !self.record.is_empty()
+    }
+
     pub(super) fn cost(&self) -> i32 {
         parse_cost(self.value(COST))
     }

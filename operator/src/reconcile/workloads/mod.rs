@@ -16,6 +16,7 @@ mod heartbeats;
 mod marks;
 mod mistakes;
 mod nodes;
+mod orphans;
 mod plan;
 mod pods;
 mod releases;
@@ -48,6 +49,8 @@ use self::brokers::KnownBrokers;
 use self::claims::Claim;
 use self::deployments::{DeploymentWatch, Versions};
 use self::nodes::{NodeWatch, Nodes};
+pub use self::orphans::MarkedPods;
+use self::orphans::WorkloadView;
 use self::scalers::Scalers;
 use self::survey::Survey;
 use self::tracker::Tracker;
@@ -77,7 +80,12 @@ const RETRY_MS: i64 = 5_000;
 
 /// Runs a round every [`INTERVAL`] until `stop`.
 pub(super) async fn run_workloads(kind: &KindContext<ConsumerGroup>, stop: &CancellationToken) {
-    let rounds = stream::unfold(Workloads::default(), |mut workloads| async move {
+    // Until the groups are listed, every marked pod would seem to be in no workload.
+    if !matches!(stop.run_until_cancelled(kind.known.wait_until_ready()).await, Some(Ok(()))) {
+        return;
+    }
+    let workloads = Workloads::sharing(kind.context.marked_pods.clone());
+    let rounds = stream::unfold(workloads, |mut workloads| async move {
         tokio::time::sleep(INTERVAL).await;
         Some((workloads.begin_round(kind).await, workloads))
     });
@@ -110,9 +118,17 @@ pub struct Workloads {
     unseen: Versions,
     /// Runs only while a workload needs the nodes.
     node_watch: Option<NodeWatch>,
+    marked: MarkedPods,
+    has_begun: bool,
 }
 
 impl Workloads {
+    /// Creates the workloads of one of an operator's watches of groups.
+    #[must_use]
+    pub fn sharing(marked: MarkedPods) -> Self {
+        Self { marked, ..Self::default() }
+    }
+
     /// Updates the pods, the brokers and the groups' statuses once.
     pub async fn round(&mut self, kind: &KindContext<ConsumerGroup>) {
         self.begin_round(kind).await.await;
@@ -124,8 +140,13 @@ impl Workloads {
         kind: &'a KindContext<ConsumerGroup>,
     ) -> BoxFuture<'a, ()> {
         let now_ms = kind.context.clock.now_ms();
-        self.trackers
-            .retain(|_, tracker| tracker.try_lock().ok().is_none_or(|it| it.is_needed(now_ms)));
+        self.trackers.retain(|key, tracker| {
+            let is_needed = tracker.try_lock().ok().is_none_or(|idle| idle.is_needed(now_ms));
+            if !is_needed {
+                self.marked.remove_view(key);
+            }
+            is_needed
+        });
         let mut named: BTreeMap<WorkloadKey, Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
         let mut needs_nodes = false;
         let mut surveys = BTreeMap::new();
@@ -143,8 +164,14 @@ impl Workloads {
             let namespace = workload.namespace.clone().unwrap_or_else(|| home.clone());
             let key = WorkloadKey { namespace, name: workload.name.clone(), home };
             needs_nodes |= depends_on_nodes(workload);
-            self.trackers.entry(key.clone()).or_default();
+            if !self.trackers.contains_key(&key) {
+                self.trackers.insert(key.clone(), Arc::default());
+                self.marked.set_view(&key, WorkloadView::default());
+            }
             named.entry(key).or_default().push(group);
+        }
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.marked.add_watch();
         }
         self.claims.retain(|key, _| self.trackers.contains_key(key));
         self.brokers.retain(|broker, _| surveys.contains_key(broker));
@@ -164,6 +191,7 @@ impl Workloads {
             nodes: self.node_watch.as_ref().map(NodeWatch::nodes).unwrap_or_default(),
             scalers: self.scalers.clone(),
             surveys,
+            marked: self.marked.clone(),
             rechecks: RECHECKS_MAX.into(),
             lists: LISTS_MAX.into(),
             writes: WRITES_MAX.into(),
@@ -193,7 +221,13 @@ impl Workloads {
             let round = round.clone();
             updates.push(async move { tracker.update(&key, &round).await }.boxed());
         }
-        stream::iter(updates).buffer_unordered(CONCURRENCY).collect::<()>().boxed()
+        let updating = stream::iter(updates).buffer_unordered(CONCURRENCY).collect::<()>().boxed();
+        let marked = self.marked.clone();
+        async move {
+            updating.await;
+            marked.sweep(&kind.context).await;
+        }
+        .boxed()
     }
 
     /// Returns the claim of the other namespaces on a workload's Deployment.
@@ -227,6 +261,7 @@ struct Round<'a> {
     scalers: BTreeMap<String, Arc<Scalers>>,
     /// By [`broker_key`].
     surveys: BTreeMap<(String, String), Survey>,
+    marked: MarkedPods,
     /// The workloads at rest that the round may still read again.
     rechecks: AtomicUsize,
     /// The budget: the lists and the writes of pods that the round may still send.

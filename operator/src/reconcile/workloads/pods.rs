@@ -237,6 +237,16 @@ async fn labelled(
     }))
 }
 
+/// Reads one pod. Returns `None` if it is gone or has ended.
+pub(super) async fn read(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Worker>, String> {
+    let pod = api(client, namespace).get_opt(name).await.map_err(cannot("read a pod"))?;
+    Ok(pod.and_then(|pod| worker(pod, "")))
+}
+
 /// Returns the pods, and the resource version of their list.
 async fn select(
     client: &Client,

@@ -18,6 +18,7 @@ use super::drains::Announcement;
 use super::heartbeats::Heartbeats;
 use super::mistakes::GroupHistory;
 use super::nodes::LeavingNodes;
+use super::orphans::WorkloadView;
 use super::plan::{Holder, Policy, Sample, Worker, plan};
 use super::pods::{self, ObservedWorkload};
 use super::releases::Releases;
@@ -155,6 +156,18 @@ impl Tracker {
         }
     }
 
+    /// Returns what decides whether a marked pod of the namespace still needs its marks.
+    fn view(&self, key: &WorkloadKey) -> WorkloadView {
+        let workers = self.observed.iter().flat_map(|observed| &observed.workers);
+        // Groups that the Deployment has not admitted must hold up nothing in its namespace.
+        let is_admitted = self.observed.is_some() || key.home == key.namespace;
+        WorkloadView {
+            pods: workers.map(|worker| worker.name.clone()).collect(),
+            busy: self.own_busy.clone(),
+            is_complete: self.served_ms != 0 && !(self.has_gap && is_admitted),
+        }
+    }
+
     fn workloads(&self) -> impl Iterator<Item = &Workload> {
         self.groups.iter().filter_map(|group| group.spec.workload.as_ref())
     }
@@ -233,6 +246,7 @@ impl Tracker {
                 self.observed.take_if(|_| now_ms - self.observed_ms >= FORGET_MS);
             }
         }
+        round.marked.set_view(key, self.view(key));
         self.record_releases(now_ms);
         self.scale(key, &sample, round).await;
         self.withdraw_reports(round).await;
@@ -432,6 +446,9 @@ impl Tracker {
             self.watch.spawn(observed.next_change(&context.client, &key.namespace, false));
         }
         let mut plan = plan(&observed.workers, &self.busy, &self.policy);
+        let marked = observed.workers.iter().filter(|worker| worker.marks.has_any());
+        round.marked.set_view(key, self.view(key));
+        round.marked.add(&key.namespace, marked.chain(plan.changes.iter().map(|(pod, _)| *pod)));
         self.is_misranked = plan.is_misranked;
         self.has_new_costs = plan.changes.iter().any(|(pod, _)| self.policy.drains(pod));
         if plan.is_provisional {

@@ -1,6 +1,9 @@
 //! The operator's annotations give way to those of users and other controllers.
 
 use serde_json::json;
+use waybill_operator::Scope;
+use waybill_operator::api::ConsumerGroup;
+use waybill_operator::reconcile::{MarkedPods, Workloads};
 
 use super::{COST, Farm};
 use crate::fake_api::Fault;
@@ -101,4 +104,64 @@ async fn a_pod_whose_updates_a_policy_denies_holds_up_no_other() {
     farm.round().await;
     assert_eq!(farm.rig.api.faults_left(), before, "the next try waits");
     farm.assert_reports("cannot annotate the pods").await;
+}
+
+#[tokio::test]
+async fn a_pod_that_leaves_its_deployment_keeps_its_marks_only_until_its_job_ends() {
+    for restarts in [false, true] {
+        let mut farm = Farm::new("default", 2).await;
+        farm.protect().await;
+        farm.start_jobs(0, &["w-0"]).await;
+        farm.until(|farm| farm.annotations("w-0")[EVICT] == "false").await;
+        farm.rig.api.edit("pods", "w-0", |pod| pod["metadata"]["labels"] = json!({}));
+        if restarts {
+            farm.workloads = Workloads::default();
+        }
+        for _ in 0..10 {
+            farm.warnings().await;
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(farm.annotations("w-0")[EVICT], "false", "its job still runs");
+
+        farm.end_jobs(0).await;
+        farm.until(|farm| farm.annotations("w-0") == json!({})).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_operator_removes_the_marks_of_a_workload_that_no_group_names() {
+    let mut farm = Farm::new("default", 2).await;
+    farm.rig.api.annotate("pods", "w-0", COST, "-7");
+    farm.rig.api.annotate("pods", "w-1", EVICT, "false");
+    farm.start_jobs(0, &["w-0"]).await;
+    farm.until(|farm| farm.costly() == ["w-0"]).await;
+
+    farm.rig.api.put(&group("billing", json!({})));
+    farm.workloads = Workloads::default();
+    farm.round().await;
+    assert_eq!(farm.annotations("w-0"), json!({ COST: "-7" }));
+    assert_eq!(farm.annotations("w-1"), json!({ EVICT: "false" }), "a user has set that");
+}
+
+#[tokio::test]
+async fn the_watch_of_one_namespace_leaves_the_marks_that_another_needs() {
+    let mut farm = Farm::new("default", 1).await;
+    farm.start_jobs(0, &["w-0"]).await;
+    farm.until(|farm| farm.costly() == ["w-0"]).await;
+
+    let mut with_group = farm.rig.kind::<ConsumerGroup>();
+    let mut without_group = farm.rig.kind::<ConsumerGroup>();
+    without_group.known = kube::runtime::reflector::store().0;
+    for kind in [&mut with_group, &mut without_group] {
+        kind.context.scope = Scope::Namespaces(vec!["default".to_owned(), "other".to_owned()]);
+    }
+    let marked = MarkedPods::default();
+    let mut first = Workloads::sharing(marked.clone());
+    let mut second = Workloads::sharing(marked);
+    let before = farm.rig.api.writes();
+    for _ in 0..2 {
+        first.round(&without_group).await;
+        second.round(&with_group).await;
+    }
+    assert_eq!(farm.rig.api.writes(), before);
 }
