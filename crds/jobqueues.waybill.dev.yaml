@@ -96,6 +96,9 @@ spec:
                   x-kubernetes-validations:
                     - message: "brokerRef cannot be changed: create another JobQueue"
                       rule: self == oldSelf
+                celery:
+                  description: "Whether to create what Celery needs beside the queue for remote control, events, errbacks\nand exchanges: three transient topics, the group celery-ends and the queue celery-shared."
+                  type: boolean
                 concurrencyLimit:
                   description: Jobs that all workers together may run at once.
                   format: int64

@@ -1,48 +1,12 @@
-# What Celery's remote control, events, errbacks and exchanges need beside the JobQueue `celery`.
-# docs/coming-from-celery.md explains each part.
-apiVersion: waybill.dev/v1alpha1
-kind: Topic
-metadata:
-  name: celery-broadcasts
-spec:
-  brokerRef: {name: main}
-  topicName: "%TRANSIENT%celery-broadcasts"
-  queues: 1
-  retention: {hours: 1}
----
-apiVersion: waybill.dev/v1alpha1
-kind: Topic
-metadata:
-  name: celery-replies
-spec:
-  brokerRef: {name: main}
-  topicName: "%TRANSIENT%celery-replies"
-  queues: 1
-  retention: {hours: 1}
----
-apiVersion: waybill.dev/v1alpha1
-kind: Topic
-metadata:
-  name: celery-events
-spec:
-  brokerRef: {name: main}
-  topicName: "%TRANSIENT%celery-events"
-  queues: 1
-  retention: {hours: 1}
----
-apiVersion: waybill.dev/v1alpha1
-kind: ConsumerGroup
-metadata:
-  name: celery-ends
-spec:
-  brokerRef: {name: main}
----
+# A queue with all that Celery's remote control, events, errbacks and exchanges need beside it.
+# docs/celery-server.md explains each part.
 apiVersion: waybill.dev/v1alpha1
 kind: JobQueue
 metadata:
-  name: celery-shared
+  name: celery
 spec:
   brokerRef: {name: main}
+  celery: true
 ---
 # Only with access control. A worker needs PUB for retries and chains.
 apiVersion: waybill.dev/v1alpha1

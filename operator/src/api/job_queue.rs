@@ -138,6 +138,10 @@ pub struct JobQueueSpec {
     /// Whether workers get no new job. A pause by a command or the console lasts with false too.
     #[serde(default)]
     pub paused: bool,
+    /// Whether to create what Celery needs beside the queue for remote control, events, errbacks
+    /// and exchanges: three transient topics, the group celery-ends and the queue celery-shared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub celery: bool,
     /// The Deployment whose pods have the label waybill.dev/queue with this resource's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<Workload>,

@@ -66,8 +66,10 @@ fn owners<K: Namespaced + Send + 'static>(
         parts,
         watcher::Config::default().labels(&selector),
         |part: PartialObjectMeta<K>| {
-            part.namespace()
-                .map(|namespace| ObjectRef::<JobQueue>::new(&part.name_any()).within(&namespace))
+            // Celery's parts have names of their own, and a part may have lost its owner.
+            let owner = part.owner_references().first().map(|owner| owner.name.clone());
+            let queue = owner.unwrap_or_else(|| part.name_any());
+            part.namespace().map(|namespace| ObjectRef::<JobQueue>::new(&queue).within(&namespace))
         },
     )
 }

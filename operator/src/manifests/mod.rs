@@ -4,6 +4,7 @@ pub(crate) mod backup_jobs;
 pub mod backups;
 mod broker;
 mod broker_keys;
+pub(crate) mod celery;
 pub(crate) mod console;
 mod database_limits;
 pub(crate) mod injectable;

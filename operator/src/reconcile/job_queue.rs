@@ -71,6 +71,9 @@ pub async fn reconcile_job_queue(
     if outcome.reason == Reason::Applied {
         outcome = super::schedules::apply(queue, context).await?.unwrap_or(outcome);
     }
+    if outcome.reason == Reason::Applied {
+        outcome = super::celery::apply(queue, context).await?.unwrap_or(outcome);
+    }
     if pause::may_be_passed_on(queue, &live) {
         pass_on_pause(queue, context).await?;
     }
@@ -142,7 +145,7 @@ fn combine(live: &[Value]) -> Outcome {
 }
 
 /// Returns why a part is not ready.
-fn problem(part: &Value) -> Option<Outcome> {
+pub(super) fn problem(part: &Value) -> Option<Outcome> {
     let reported = AppliedStatus::deserialize(&part["status"]).unwrap_or_default();
     let is_current = part["metadata"]["generation"] == reported.observed_generation;
     let (reason, message) = match status::ready(&reported.conditions).filter(|_| is_current) {

@@ -4,6 +4,7 @@
 mod broker;
 mod broker_resource;
 mod broker_tls;
+mod celery;
 mod compare;
 mod consumer_group;
 mod events;

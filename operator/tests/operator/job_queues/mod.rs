@@ -1,5 +1,6 @@
 //! A JobQueue is the job queue that `waybill queue create` makes.
 
+mod celery;
 mod deletion;
 mod homes;
 mod schedules;
