@@ -38,6 +38,21 @@ func TestAPausedQueueTakesJobsAndRunsThemOnceResumed(t *testing.T) {
 	equal(t, must(run.Result(t.Context())), 2)
 }
 
+func TestAHeldTenantWaitsWhileOthersRun(t *testing.T) {
+	waybilltest.Start(t)
+	queue := newQueue()
+	echo := defineEcho(queue)
+	held := must(echo.With(waybill.Options{Tenant: "acme"}).Send(t.Context(), number{1}))
+	mentions(t, queue.PauseTenant(t.Context(), ""), "BAD_REQUEST")
+	equal(t, queue.PauseTenant(t.Context(), "acme"), nil)
+
+	work(t, waybill.WorkOptions{}, queue)
+	equal(t, must(must(echo.Send(t.Context(), number{2})).Result(t.Context())), 2)
+	equal(t, must(held.Status(t.Context())).State, "waiting")
+	equal(t, queue.ResumeTenant(t.Context(), "acme"), nil)
+	equal(t, must(held.Result(t.Context())), 1)
+}
+
 func TestADeletionSurvivesALostResponse(t *testing.T) {
 	var deletions atomic.Int32
 	queue := queueAt(startProxy(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {

@@ -3,6 +3,7 @@ package waybill
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"sync"
@@ -135,13 +136,30 @@ func (q *Queue) groupPath() string { return q.topicPath() + "/groups/" + url.Pat
 
 // Pause lets no further job start, while sends and running jobs go on. The queue must exist. Like
 // [Queue.Resume] and [Queue.Delete], it needs the permission MANAGE.
-func (q *Queue) Pause(ctx context.Context) error { return q.manage(ctx, "pause") }
+func (q *Queue) Pause(ctx context.Context) error { return q.manage(ctx, "pause", struct{}{}) }
 
 // Resume lets jobs start again.
-func (q *Queue) Resume(ctx context.Context) error { return q.manage(ctx, "resume") }
+func (q *Queue) Resume(ctx context.Context) error { return q.manage(ctx, "resume", struct{}{}) }
 
-func (q *Queue) manage(ctx context.Context, verb string) error {
-	call := request{method: http.MethodPost, path: q.path() + "/" + verb, body: struct{}{}}
+// PauseTenant holds one tenant: none of its jobs starts, while those of the others do.
+func (q *Queue) PauseTenant(ctx context.Context, tenant string) error {
+	return q.manageTenant(ctx, "pause", tenant)
+}
+
+// ResumeTenant ends the hold of one tenant. It does not end a pause of the whole queue.
+func (q *Queue) ResumeTenant(ctx context.Context, tenant string) error {
+	return q.manageTenant(ctx, "resume", tenant)
+}
+
+func (q *Queue) manageTenant(ctx context.Context, verb, tenant string) error {
+	if !isText(tenant) {
+		return fmt.Errorf("waybill: invalid tenant: %w", errInvalidText)
+	}
+	return q.manage(ctx, verb, map[string]string{"tenant": tenant})
+}
+
+func (q *Queue) manage(ctx context.Context, verb string, body any) error {
+	call := request{method: http.MethodPost, path: q.path() + "/" + verb, body: body}
 	return q.client.call(ctx, call, nil)
 }
 

@@ -3,6 +3,7 @@ package dev.waybill;
 import java.lang.reflect.Type;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -83,12 +84,28 @@ public final class JobQueue {
    * {@link #resume} and {@link #delete}, it needs the permission MANAGE.
    */
   public void pause() {
-    remote.connection.call(() -> remote.manage("pause"));
+    remote.connection.call(() -> remote.manage("pause", Json.object()));
   }
 
   /** Lets jobs start again. */
   public void resume() {
-    remote.connection.call(() -> remote.manage("resume"));
+    remote.connection.call(() -> remote.manage("resume", Json.object()));
+  }
+
+  /** Holds one tenant: none of its jobs starts, while those of the others do. */
+  public void pauseTenant(String tenant) {
+    manageTenant("pause", tenant);
+  }
+
+  /** Ends the hold of one tenant. It does not end a pause of the whole queue. */
+  public void resumeTenant(String tenant) {
+    manageTenant("resume", tenant);
+  }
+
+  private void manageTenant(String verb, String tenant) {
+    // A variable that happens to be unset must not pause every tenant.
+    Objects.requireNonNull(tenant, "tenant");
+    remote.connection.call(() -> remote.manage(verb, Json.object().put("tenant", tenant)));
   }
 
   /**

@@ -52,9 +52,9 @@ final class RemoteQueue implements Batcher.Operation {
     return this;
   }
 
-  /** Makes one try to pause or resume the queue. */
-  JsonNode manage(String verb) throws InterruptedException {
-    return connection.request("POST", "/queues/" + name + "/" + verb, Json.object());
+  /** Makes one try to pause or resume the queue, or the tenant that the body names. */
+  JsonNode manage(String verb, JsonNode body) throws InterruptedException {
+    return connection.request("POST", "/queues/" + name + "/" + verb, body);
   }
 
   /** A missing queue counts as deleted, since the response to an earlier try may be lost. */

@@ -30,6 +30,21 @@ class ManagingTest extends WithServer {
   }
 
   @Test
+  void heldTenantWaitsWhileOthersRun() throws Exception {
+    count.handle((arguments, job) -> arguments.number());
+    Run<Integer> held = count.call(new Count(1)).tenant("acme").send();
+    assertThrows(NullPointerException.class, () -> queue.pauseTenant(null));
+    queue.pauseTenant("acme");
+    try (Worker worker = Worker.builder(queue).start()) {
+      until(worker::isConnected);
+      assertEquals(2, count.send(new Count(2)).result());
+      assertEquals(Status.State.WAITING, held.status().state());
+      queue.resumeTenant("acme");
+      assertEquals(1, held.result());
+    }
+  }
+
+  @Test
   void deletionDropsTheJobsAndCanBeRepeated() {
     final Run<Integer> old = count.send(new Count(1));
     queue.delete();
