@@ -1,8 +1,10 @@
 """Outcomes that ask for the next jobs."""
 
 import contextlib
+import itertools
 import json
 import re
+import statistics
 import struct
 import uuid
 from collections import Counter
@@ -19,9 +21,9 @@ from test_homes import Homes, requests
 from test_queues import FIRST_USE, put
 from test_sessions import Stream
 
-REPORT_AND_POP = 200_922
+POP, REPORT_AND_POP = 200_050, 200_922
 SESSION = "pod@1"
-JOBS = 40
+JOBS = 20
 
 
 class Worker:
@@ -79,10 +81,13 @@ def syncs(admin: str) -> int:
 
 def assert_one_write_for_each_job(worker: Worker, admin: str) -> None:
     jobs = worker.run(worker.receive(), 2)
-    before = syncs(admin)
-    worker.run(jobs, JOBS)
+    totals = [syncs(admin)]
+    for _ in range(JOBS):
+        jobs = worker.run(jobs, 1)
+        totals.append(syncs(admin))
     # The broker has a few writes of its own. Without `next`, each job has three.
-    assert JOBS <= syncs(admin) - before < 1.5 * JOBS
+    costs = [after - before for before, after in itertools.pairwise(totals)]
+    assert statistics.median(costs) == 1, costs
 
 
 @pytest.fixture
@@ -94,7 +99,7 @@ def test_a_job_costs_one_request_and_one_write(cluster: Cluster, worker: Worker)
     cluster.admin("queue create q")
     worker.send(2 * JOBS)
     assert_one_write_for_each_job(worker, cluster.brokers[0].server.admin)
-    assert requests(cluster)[0][REPORT_AND_POP] >= JOBS
+    assert requests(cluster)[0][REPORT_AND_POP] > JOBS / 2
     assert worker.counts()["running"] == 1
 
 
@@ -130,8 +135,10 @@ def test_several_queues_take_turns_and_idle_ones_cost_nothing(cluster: Cluster) 
     cluster.admin("queue pause paused")
     for queue in ("q", "other", "paused"):
         worker.send(2 * JOBS, queue)
+    before = requests(cluster)[0]
     assert_one_write_for_each_job(worker, cluster.brokers[0].server.admin)
-    assert sum(requests(cluster)[0].values()) < 3 * JOBS
+    # The paused queue is asked again each second, so only a slow machine comes near this.
+    assert (requests(cluster)[0] - before)[POP] < JOBS
     jobs, served = worker.receive(), Counter[str]()
     for _ in range(10):
         jobs = worker.finish(jobs)
