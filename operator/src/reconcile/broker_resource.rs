@@ -1,5 +1,7 @@
 //! Reconciles the resources that exist on every broker: Topics and ConsumerGroups.
 
+mod heirs;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -453,11 +455,8 @@ async fn delete<K: BrokerResource>(
             context.events.warning(object, "Retained", note).await;
         }
         Deletion::Inherited(successor) => {
-            let note = format!(
-                "{} {name} stays on the brokers: {} {successor} also manages it",
-                K::NOUN,
-                K::kind(&())
-            );
+            let note =
+                format!("{} {name} stays on the brokers: {successor} also manages it", K::NOUN);
             context.events.warning(object, "Retained", note).await;
         }
         Deletion::NotOwned => {
@@ -489,7 +488,7 @@ enum Deletion {
     /// This broker has messages and keeps the topic. If the initial check found them, all brokers
     /// keep it.
     NotEmpty(String),
-    /// The named duplicate takes over the topic or group.
+    /// The resource of this kind and name takes over the topic or group.
     Inherited(String),
     /// The owner is gone, but this duplicate has not taken over.
     NotOwned,
@@ -508,7 +507,10 @@ async fn deletion<K: BrokerResource>(
         return Ok(Deletion::Nothing);
     }
     if let Some(successor) = successor(object, kind) {
-        return Ok(Deletion::Inherited(successor));
+        return Ok(Deletion::Inherited(format!("{} {successor}", K::kind(&()))));
+    }
+    if let Some(queue) = heirs::job_queue(object, kind).await? {
+        return Ok(Deletion::Inherited(format!("JobQueue {queue}")));
     }
     // An owner with Retain has no finalizer, so it is gone first if both are deleted.
     if status::ready(object.conditions()).is_some_and(|it| it.reason == Reason::NameConflict) {

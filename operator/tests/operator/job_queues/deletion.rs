@@ -78,3 +78,21 @@ async fn a_duplicate_that_never_took_over_deletes_nothing_after_the_owner_is_gon
     delete(&rig).await;
     assert!(broker.topic(NAME).is_some() && broker.group(NAME).is_some());
 }
+
+#[tokio::test]
+async fn a_renamed_job_queue_keeps_its_jobs_although_it_has_no_parts_yet() {
+    for (queue, broker_name, is_kept) in
+        [(NAME, "main", true), ("mails", "main", false), (NAME, "other", false)]
+    {
+        let broker = TestBroker::start().await;
+        let rig = Rig::new([broker.address.as_str()]);
+        apply(&rig, json!({ "deletionPolicy": "Delete" })).await;
+        let spec = json!({ "queueName": queue, "brokerRef": { "name": broker_name } });
+        rig.api.put(&resource("JobQueue", "renamed", spec));
+        delete(&rig).await;
+        let left = [broker.group(NAME).is_some(), broker.topic(NAME).is_some()];
+        assert_eq!(left, [is_kept; 2], "{queue} on {broker_name}");
+        let events = rig.api.events();
+        assert_eq!(events.iter().any(|(_, note)| note.contains("JobQueue renamed")), is_kept);
+    }
+}
