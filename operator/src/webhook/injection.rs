@@ -20,7 +20,7 @@ use crate::manifests::injectable::{
 };
 use crate::manifests::worker::{ACCESS_KEY, SECRET, annotated_keys, asks_for_worker, worker};
 use crate::manifests::{self, ENDPOINTS, INJECT, INJECT_NAMESPACE, Ports, SIDECAR, Sidecar};
-use crate::reconcile::{BrokerResource, Context, provide};
+use crate::reconcile::{BrokerResource, Context, provide, teams};
 use crate::scope::Scope;
 
 const GRACE: &str = "/spec/terminationGracePeriodSeconds";
@@ -93,6 +93,13 @@ pub(super) async fn injected(
     if !is_dry_run && (lacks("initContainers") || lacks("volumes")) {
         provide(&proxy, namespace, context).await?;
         info!(namespace, proxy = proxy.name_any(), "injecting a sidecar");
+    }
+    if is_team
+        && !is_dry_run
+        && let Some(group) = &group
+        && let Err(error) = teams::keys::restore(namespace, &group.name_any(), context).await
+    {
+        warn!(namespace, %error, "cannot restore the keys of a team, so its pod may wait for them");
     }
     Ok(pod)
 }

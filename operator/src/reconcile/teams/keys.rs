@@ -1,15 +1,16 @@
 //! Admits a team's JobQueue, and puts the team's own keys beside it.
 
+use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
 
 use super::{Host, host};
 use crate::api::{JobQueue, Reason, User};
-use crate::manifests::teams::{secret, user_name};
+use crate::manifests::teams::{secret, secret_name, user_name};
 use crate::reconcile::objects::{self, ApplyError};
 use crate::reconcile::ownership::{Ownership, ownership};
 use crate::reconcile::status::Outcome;
 use crate::reconcile::user::credentials::{MissingCredentials, credentials};
-use crate::reconcile::{ApiError, Context, while_doing};
+use crate::reconcile::{ApiError, Context, requests_pause, while_doing};
 
 /// Returns the problem, if the JobQueue is a team's and must not reach the brokers yet.
 pub(crate) async fn provide(
@@ -46,6 +47,30 @@ pub(crate) async fn provide(
         Err(ApplyError::Refused(message)) => problem(Reason::ObjectRefused, message),
         Err(ApplyError::Api(error)) => Err(error),
     }
+}
+
+/// Puts back the deleted Secret of a team's JobQueue, for a pod that could not start without it.
+///
+/// The operator may not watch Secrets, so the pod would otherwise wait for the next resync.
+pub(crate) async fn restore(
+    namespace: &str,
+    name: &str,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
+    if secrets.get_opt(&secret_name(name)).await.map_err(while_doing("read a Secret"))?.is_some() {
+        return Ok(());
+    }
+    let queues: Api<JobQueue> = Api::namespaced(context.client.clone(), namespace);
+    let queue = queues.get_opt(name).await.map_err(while_doing("read a JobQueue"))?;
+    if let Some(queue) = queue
+        && queue.metadata.deletion_timestamp.is_none()
+        && !requests_pause(&queue)
+    {
+        // The JobQueue's own reconciliation reports any problem.
+        provide(&queue, context).await?;
+    }
+    Ok(())
 }
 
 /// Describes a field that a team's JobQueue cannot have.

@@ -2,7 +2,7 @@
 //!
 //! The operator calls brokers as a super user, so it must check here what they cannot.
 
-pub(super) mod keys;
+pub(crate) mod keys;
 pub(super) mod users;
 
 use kube::{Api, ResourceExt};

@@ -1,5 +1,8 @@
 //! A team's pods get its own keys and the shared Proxy, and never a sidecar.
 
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
 use super::{KEYS, Platform, QUEUE};
@@ -77,4 +80,16 @@ async fn a_proxy_that_shares_its_users_with_all_namespaces_leaves_out_the_teams(
     assert!(warnings.is_empty() && !platform.readable("green").is_empty(), "{warnings:?}");
     platform.admit(&["green"]).await;
     assert!(platform.readable("green").is_empty());
+}
+
+#[tokio::test]
+async fn a_new_pod_brings_back_the_deleted_secret_with_its_keys() {
+    let (platform, _broker) = Platform::with_broker().await;
+    platform.assert_applied("red", json!({})).await;
+    let keys = platform.secret("red", KEYS);
+    let secrets: Api<Secret> = Api::namespaced(platform.rig().api.client(), "red");
+    secrets.delete(KEYS, &DeleteParams::default()).await.unwrap();
+    assert!(platform.readable("red").is_empty());
+    platform.webhook.ask("red", &labelled(QUEUE)).await;
+    assert_eq!(platform.secret("red", KEYS), keys);
 }
