@@ -92,6 +92,7 @@ impl Setup<'_> {
         let all = [
             self.differing_worker(),
             self.failing_scaler(),
+            self.missing_scaler(),
             self.short_grace_period(),
             self.short_job_timeout(),
             self.own_hook(),
@@ -130,6 +131,30 @@ impl Setup<'_> {
             scaler.name
         );
         Some(GroupWarning::new("ScalerFailing", message))
+    }
+
+    /// A Deployment stays at zero when `workers.replicas` or its ScaledObject is removed.
+    fn missing_scaler(&self) -> Option<GroupWarning> {
+        let status = self.resource.status.as_ref()?;
+        let is_unserved = self.resource.spec.job_queue
+            && self.workload.scale.replicas == 0
+            && status.waiting > Some(0)
+            && status.counts.members == 0
+            && !status.paused;
+        let mut workloads = self.groups.iter().filter_map(|group| group.spec.workload.as_ref());
+        let may_be_scaled = workloads.any(|workload| workload.replicas.is_some())
+            || self.own_scalers().next().is_some()
+            || !self.scalers.is_known
+            || self.scalers.is_forbidden;
+        if !is_unserved || may_be_scaled {
+            return None;
+        }
+        let message = format!(
+            "jobs wait, but the Deployment {} has no replicas and no autoscaler: set \
+             spec.workload.replicas, or scale it yourself",
+            self.key.name
+        );
+        Some(GroupWarning::new("NoScaler", message))
     }
 
     fn short_grace_period(&self) -> Option<GroupWarning> {

@@ -93,6 +93,8 @@ pub(super) struct Scale {
     pub(super) replicas: usize,
     /// Whether it may have pods in several ReplicaSets.
     pub(super) is_rolling: bool,
+    /// Whether its rollouts are paused, so that a new template gets no pod.
+    pub(super) is_paused: bool,
     pub(super) max_unavailable: MaxUnavailable,
     /// Whether it names the namespace of the groups.
     pub(super) names_home: bool,
@@ -178,7 +180,7 @@ pub(super) async fn list(
     key: &WorkloadKey,
     queues: &BTreeSet<String>,
 ) -> Result<ObservedWorkload, String> {
-    let Some((spec, scale)) = deployment(client, key).await? else {
+    let Some((spec, mut scale)) = deployment(client, key).await? else {
         return labelled(client, key, queues).await?.ok_or_else(|| missing(key));
     };
     let Some(selector) = Selector::try_from(spec.selector).ok().filter(|it| !it.selects_all())
@@ -186,6 +188,11 @@ pub(super) async fn list(
         return Err(format!("the selector of the Deployment {} cannot be used", key.name));
     };
     let (pods, version) = select(client, key, &selector).await?;
+    // A rollout that was paused before it began has no second ReplicaSet to share a scale-down.
+    if scale.is_paused && scale.rejection.is_none() {
+        let sets = pods.iter().filter_map(replica_set).filter(|set| belongs_to(set, &key.name));
+        scale.is_rolling &= sets.collect::<BTreeSet<_>>().len() > 1;
+    }
     // The operator may not read ReplicaSets, and a pod does not say whether its own is the newest.
     let names_newest =
         |set: &str| scale.progress.as_ref().map(|text| text.contains(&format!("{set:?}")));
@@ -388,6 +395,7 @@ async fn deployment(
     let scale = Scale {
         replicas: usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0),
         is_rolling: is_unseen || has_old_pods,
+        is_paused: spec.paused == Some(true),
         max_unavailable: MaxUnavailable::of(&spec),
         names_home,
         rejection: failure.and_then(|failure| failure.message.clone()),

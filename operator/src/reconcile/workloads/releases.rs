@@ -40,7 +40,7 @@ impl Releases {
 
     /// Returns whether the Deployment must keep a pod, because its template is being tried.
     pub(super) fn is_on_trial(&self, workload: &ObservedWorkload) -> bool {
-        self.tried != workload.template.hash
+        self.tried != workload.template.hash && !workload.scale.is_paused
     }
 
     pub(super) fn record(
@@ -55,7 +55,9 @@ impl Releases {
         let passes = |pod: &Worker| {
             residents.load(pod).is_connected || (pod.stage == Stage::Ready && has_lasted(pod))
         };
-        let has_passed = !workload.scale.is_rolling && workload.staying_pods().any(passes);
+        // The pods of a paused Deployment may have an older template, and so prove nothing.
+        let is_current = !workload.scale.is_rolling && !workload.scale.is_paused;
+        let has_passed = is_current && workload.staying_pods().any(passes);
         // A new pod that never fits or never works would keep an old one for ever, with its GPU, in
         // a pool that is meant to scale to zero.
         let has_failed = self.time_trial(workload, now_ms) >= deadline_ms;

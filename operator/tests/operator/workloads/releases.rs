@@ -25,6 +25,11 @@ impl Farm {
         self.edit_template("spec", json!({ "containers": [{ "name": "app", "image": image }] }));
     }
 
+    fn set_paused(&self, is_paused: bool) {
+        let pause = |deployment: &mut Value| deployment["spec"]["paused"] = json!(is_paused);
+        self.rig.api.edit("deployments", "workers", pause);
+    }
+
     /// Makes the pod a member, with an empty receive.
     async fn connect(&self, pod: &str) {
         let fields = format!(
@@ -87,6 +92,36 @@ async fn a_release_while_no_operator_runs_is_tried_too() {
     farm.workloads = Default::default();
     farm.release("app:2");
     farm.until(|farm| farm.replicas() == 1).await;
+}
+
+#[tokio::test]
+async fn the_release_of_a_paused_deployment_is_tried_once_it_resumes() {
+    let mut farm = Farm::scaled(0, 5).await;
+    farm.set_paused(true);
+    farm.release("app:2");
+    farm.pass_idle_time().await;
+    assert_eq!(farm.replicas(), 0, "a pod would have the old template");
+    farm.rig.clock.advance(600_000);
+    farm.rounds().await;
+    farm.set_paused(false);
+    farm.until(|farm| farm.replicas() == 1).await;
+}
+
+#[tokio::test]
+async fn a_paused_deployment_shrinks_unless_its_rollout_has_begun() {
+    for (set, updated, replicas) in [("workers-6f5695bd79", 0, 2), ("workers-7c9d", 1, 3)] {
+        let mut farm = Farm::scaled(3, 5).await;
+        assert!(farm.gets_job(0, "w-0").await && farm.gets_job(1, "w-2").await);
+        farm.set_paused(true);
+        farm.release("app:2");
+        let owner = owners("ReplicaSet", set);
+        farm.rig.api.edit("pods", "w-2", |pod| pod["metadata"]["ownerReferences"] = owner);
+        let status = json!({ "observedGeneration": 99, "replicas": 3, "updatedReplicas": updated });
+        farm.rig.api.edit("deployments", "workers", |deployment| deployment["status"] = status);
+        farm.pass_idle_time().await;
+        farm.pass_idle_time().await;
+        assert_eq!(farm.replicas(), replicas, "{set}");
+    }
 }
 
 #[tokio::test]
@@ -218,6 +253,12 @@ impl Farm {
         }
         self.rig.api.get("jobqueues", name).expect("a JobQueue")["status"].take()
     }
+
+    async fn lacks_scaler(&mut self, queue: &str) -> bool {
+        self.rig.count_groups().await;
+        self.pass_idle_time().await;
+        self.settle_queue(queue).await["warnings"].to_string().contains("NoScaler")
+    }
 }
 
 #[tokio::test]
@@ -273,4 +314,20 @@ async fn with_the_crd_of_an_older_release_only_the_pool_is_missing_and_is_not_wr
     farm.rig.clock.advance(30_000);
     farm.workloads.round(&kind).await;
     assert!(farm.status()["warnings"].to_string().contains("NoSidecar"), "{}", farm.status());
+}
+
+#[tokio::test]
+async fn jobs_that_wait_for_a_deployment_at_zero_are_named_unless_something_scales_it() {
+    let mut farm = Farm::scaled(0, 5).await;
+    farm.rig.api.delete(GROUPS, "billing");
+    farm.rig.api.put(&resource("JobQueue", "videos", json!({ "workers": { "name": "workers" } })));
+    farm.settle_queue("videos").await;
+    assert!(!farm.lacks_scaler("videos").await, "no job waits");
+    farm.brokers[0].send("videos").await;
+    assert!(farm.lacks_scaler("videos").await);
+    farm.rig.api.put(&json!({
+        "apiVersion": "keda.sh/v1alpha1", "kind": "ScaledObject", "metadata": { "name": "s" },
+        "spec": { "scaleTargetRef": { "name": "workers" }, "triggers": [] },
+    }));
+    assert!(!farm.lacks_scaler("videos").await);
 }
