@@ -16,9 +16,13 @@ const (
 	outputPause     = 200 * time.Millisecond
 	outputCallBytes = 256 << 10
 	// With this much, the server reaches its limit, and records the gap itself.
-	unsentBytesMax = 4<<20 + 1
-	lastWordsWait  = 5 * time.Second
-	outputWait     = 10 * time.Second
+	outputStartBytes = 4<<20 + 4
+	// It still takes this much of the end.
+	outputTailBytes = 64 << 10
+	// The middle of a text is dropped in steps of this length.
+	outputSlackBytes = 1 << 20
+	lastWordsWait    = 5 * time.Second
+	outputWait       = 10 * time.Second
 )
 
 // Output is a part of what a job has written.
@@ -58,11 +62,15 @@ func (r *Run[Result]) Output(ctx context.Context) iter.Seq2[Output, error] {
 	}
 }
 
-// outputBuffer has the text of one delivery that the server has not got yet.
+// outputBuffer has the text of one delivery that the server has not got yet. Once the server
+// has refused text, only the tail is collected, and sent at the job's end.
 type outputBuffer struct {
 	mu       sync.Mutex
 	unsent   []byte
 	isClosed bool
+	// After a refusal, tailFrom counts the bytes before unsent.
+	isRefused bool
+	tailFrom  int
 	// These are made at the first write.
 	ended   chan struct{} // closed when the function has returned
 	stopped chan struct{} // closed when the sender has returned
@@ -71,7 +79,7 @@ type outputBuffer struct {
 }
 
 // Write adds text to the job's output, which [Run.Output] and the console show. It never waits or
-// fails, so a Job can be the writer of a logger or a command. An attempt keeps its first 4 MiB.
+// fails, so a Job can be the writer of a logger or a command. Long output loses its middle.
 func (j *Job) Write(text []byte) (int, error) {
 	out := &j.output
 	out.mu.Lock()
@@ -86,13 +94,46 @@ func (j *Job) Write(text []byte) (int, error) {
 		ctx, out.abandon = context.WithCancel(j.reporter.ctx)
 		go j.sendOutput(ctx)
 	}
-	out.unsent = append(out.unsent, text[:min(len(text), unsentBytesMax-len(out.unsent))]...)
-	out.isClosed = len(out.unsent) == unsentBytesMax
+	out.unsent = append(out.unsent, text...)
+	out.trim(outputSlackBytes)
 	select {
 	case out.written <- struct{}{}:
 	default:
 	}
 	return len(text), nil
+}
+
+// trim drops what the server would refuse, if that is more than slack bytes.
+func (out *outputBuffer) trim(slack int) {
+	start, end := outputStartBytes, len(out.unsent)-outputTailBytes
+	if out.isRefused {
+		start = 0
+	}
+	if end <= start+slack {
+		return
+	}
+	for back := 1; back < utf8.UTFMax && end > start && !utf8.RuneStart(out.unsent[end]); back++ {
+		end--
+	}
+	if out.isRefused {
+		out.tailFrom += len(validText(out.unsent[:end]))
+	}
+	out.unsent = append(out.unsent[:start], out.unsent[end:]...)
+}
+
+func validText(bytes []byte) string { return strings.ToValidUTF8(string(bytes), "\uFFFD") }
+
+// collectTail waits for the job's end, and returns the body of the call with its last text.
+func (out *outputBuffer) collectTail(from int, refused string) map[string]any {
+	out.mu.Lock()
+	out.unsent = append([]byte(refused), out.unsent...)
+	out.isRefused, out.tailFrom = true, from
+	out.mu.Unlock()
+	<-out.ended
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	out.trim(0)
+	return map[string]any{"from": out.tailFrom, "text": validText(out.unsent), "tail": true}
 }
 
 // take returns the text of one call, and whether more can follow.
@@ -105,7 +146,7 @@ func (out *outputBuffer) take() (text string, hasMore bool) {
 		_, size := utf8.DecodeRune(out.unsent[end:])
 		end += size
 	}
-	text = strings.ToValidUTF8(string(out.unsent[:end]), "\uFFFD")
+	text = validText(out.unsent[:end])
 	out.unsent = out.unsent[end:]
 	return text, !out.isClosed || len(out.unsent) > 0
 }
@@ -114,15 +155,15 @@ func (j *Job) sendOutput(ctx context.Context) {
 	out, client := &j.output, j.queue.client
 	defer close(out.stopped)
 	path := "/leases/" + url.PathEscape(j.delivery.ReceiptHandle) + "/output"
+	send := func(body map[string]any) error {
+		return client.persist(ctx, func() error { return client.try(ctx, post(path, body), nil) })
+	}
 	for from := 0; ; {
 		text, hasMore := out.take()
 		if text != "" {
-			call := post(path, map[string]any{"from": from, "text": text})
-			if err := client.persist(ctx, func() error { return client.try(ctx, call, nil) }); err != nil {
-				out.mu.Lock()
-				out.unsent, out.isClosed = nil, true
-				out.mu.Unlock()
+			if err := send(map[string]any{"from": from, "text": text}); err != nil {
 				client.logger().Warn("waybill: some output is not kept", "job", j.ID, "error", err)
+				_ = send(out.collectTail(from, text))
 				return
 			}
 			from += len(text)
@@ -144,7 +185,7 @@ func (j *Job) sendOutput(ctx context.Context) {
 	}
 }
 
-// finish waits briefly for the last text, since the server takes none after the job's end.
+// finish waits briefly for the last text, since the server takes none after a success.
 func (out *outputBuffer) finish() {
 	out.mu.Lock()
 	out.isClosed = true

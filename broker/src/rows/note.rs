@@ -31,6 +31,9 @@ pub(crate) struct JobNote {
     /// The lease time of its cancellation or expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cancelled_ms: Option<i64>,
+    /// The latest delivery at its cancellation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cancelled_delivery: Option<CancelledDelivery>,
     /// Whether it has expired.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_expired: bool,
@@ -82,6 +85,15 @@ pub(crate) struct JobNote {
     /// The settings that its message states, from its first delivery on.
     #[serde(skip_serializing_if = "OwnSettings::is_empty")]
     pub(crate) own: OwnSettings,
+}
+
+/// The delivery that a cancellation has ended, which may still write output.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct CancelledDelivery {
+    pub(crate) pop: i64,
+    pub(crate) attempt: u32,
+    pub(crate) was_running: bool,
 }
 
 /// A progress with the pop time of its delivery.

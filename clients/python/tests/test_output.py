@@ -53,7 +53,24 @@ def crash(job):
         time.sleep(0.005)
     job.write("last words")
     os.kill(os.getpid(), signal.SIGKILL)
+
+@queue.job
+def flood(job):
+    for number in range(8000):
+        job.write(f"{number:999}\\n")
+    os.kill(os.getpid(), signal.SIGKILL)
 """
+
+
+def test_a_killed_child_keeps_the_end_of_long_output(site):
+    (site.folder / "crashing.py").write_text(CRASHING_APP)
+    run = site.queue(retries=0).job(name="flood")(lambda job: None).send()
+    site.start("-m", "waybill", "crashing", "--processes", "1")
+    start, *_, tail = "".join("…" * part.gap + part.text for part in run.output()).split("…")
+    whole = "".join(f"{number:999}\n" for number in range(8000))
+    # A call that was under way at the kill is repeated, which counts against the limit.
+    assert whole.startswith(start) and len(start) > 3 << 20
+    assert tail == whole[-(64 << 10) :]
 
 
 def test_the_last_words_of_a_killed_child_are_kept(site):

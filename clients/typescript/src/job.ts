@@ -79,7 +79,7 @@ export class Job<Checkpoint = unknown> {
     this.reportProgress?.(fraction, text);
   }
 
-  /** Adds text to the job's output, in the background. An attempt keeps its first 4 MiB. */
+  /** Adds text to the job's output, in the background. Long output loses its middle. */
   write(text: string): void {
     this.writeOutput?.(String(text));
   }

@@ -1,4 +1,5 @@
 // The text that a job writes: sends it in the background, and captures what the job logs.
+import { once } from "node:events";
 import { StringDecoder } from "node:string_decoder";
 import type { Batcher } from "./batcher.js";
 import { runningJob } from "./depth.js";
@@ -13,7 +14,19 @@ const CALL_CHARACTERS = 256 << 10;
  *
  * @internal
  */
-export const UNSENT_CHARACTERS = (4 << 20) + 1;
+export const START_CHARACTERS = (4 << 20) + 4;
+/**
+ * The server still takes this much of the end.
+ *
+ * @internal
+ */
+export const TAIL_CHARACTERS = 64 << 10;
+/**
+ * The middle of a text is dropped in steps of this length.
+ *
+ * @internal
+ */
+export const SLACK_CHARACTERS = 1 << 20;
 const LAST_WORDS_MS = 5000;
 
 /** A part of what a job has written. */
@@ -35,6 +48,7 @@ export interface OutputEntry {
   receiptHandle: string;
   from: number;
   text: string;
+  tail?: boolean;
 }
 
 /**
@@ -48,7 +62,8 @@ export interface OutputSink {
 }
 
 /**
- * Collects the text of one delivery, and sends it.
+ * Collects the text of one delivery, and sends it. Once the server has refused text, only the tail
+ * is collected, and sent at the job's end.
  *
  * @internal
  */
@@ -57,6 +72,7 @@ export class OutputWriter implements OutputSink {
   #unsent = "";
   #sentBytes = 0;
   #isClosed = false;
+  #isRefused = false;
   #hasGivenUp = false;
   #sending?: Promise<void>;
 
@@ -68,12 +84,12 @@ export class OutputWriter implements OutputSink {
 
   write(text: string): void {
     if (this.#isClosed || !text) return;
-    this.#unsent += text.slice(0, UNSENT_CHARACTERS - this.#unsent.length);
-    this.#isClosed = this.#unsent.length === UNSENT_CHARACTERS;
-    this.#sending ??= this.#sendAll().catch((error: unknown) => this.#giveUp(String(error)));
+    this.#unsent += text;
+    this.#trim(SLACK_CHARACTERS);
+    this.#sending ??= this.#sendAll();
   }
 
-  /** Waits briefly for the last text, since the server takes none after the job's end. */
+  /** Waits briefly for the last text, since the server takes none after a success. */
   async finish(): Promise<void> {
     this.#isClosed = true;
     this.#ended.abort();
@@ -81,6 +97,16 @@ export class OutputWriter implements OutputSink {
     const late = pause(LAST_WORDS_MS, timer.signal).then(() => true);
     if (await Promise.race([this.#sending, late])) this.#giveUp("the server is too slow");
     timer.abort();
+  }
+
+  /** Drops what the server would refuse, if that is more than `slack` characters. */
+  #trim(slack: number): void {
+    const start = this.#isRefused ? 0 : START_CHARACTERS;
+    let end = this.#unsent.length - TAIL_CHARACTERS;
+    if (end <= start + slack) return;
+    if ((this.#unsent.codePointAt(end - 1) ?? 0) > 0xffff) end--;
+    if (this.#isRefused) this.#sentBytes += Buffer.byteLength(this.#unsent.slice(0, end));
+    this.#unsent = this.#unsent.slice(0, start) + this.#unsent.slice(end);
   }
 
   async #sendAll(): Promise<void> {
@@ -92,15 +118,28 @@ export class OutputWriter implements OutputSink {
       // This also replaces a lone surrogate, which the server would refuse.
       const bytes = Buffer.from(this.#unsent.slice(0, length));
       this.#unsent = this.#unsent.slice(length);
-      await this.#send(bytes.toString());
+      try {
+        await this.#send(bytes.toString());
+      } catch (error) {
+        this.#warn(String(error));
+        return this.#sendTail(bytes.toString());
+      }
       this.#sentBytes += bytes.length;
       if (this.#unsent.length < CALL_CHARACTERS) await pause(PAUSE_MS, this.#ended.signal);
     }
     this.#sending = undefined;
   }
 
-  async #send(text: string): Promise<void> {
-    const entry = { receiptHandle: this.message.receiptHandle, from: this.#sentBytes, text };
+  async #sendTail(refused: string): Promise<void> {
+    this.#unsent = refused + this.#unsent;
+    this.#isRefused = true;
+    if (!this.#ended.signal.aborted) await once(this.#ended.signal, "abort");
+    this.#trim(0);
+    await this.#send(Buffer.from(this.#unsent).toString(), true).catch(() => undefined);
+  }
+
+  async #send(text: string, tail?: boolean): Promise<void> {
+    const entry = { receiptHandle: this.message.receiptHandle, from: this.#sentBytes, text, tail };
     while (!this.#hasGivenUp) {
       try {
         return await this.batcher.add(entry, 0);
@@ -115,6 +154,10 @@ export class OutputWriter implements OutputSink {
     if (this.#hasGivenUp) return;
     this.#hasGivenUp = this.#isClosed = true;
     this.#unsent = "";
+    this.#warn(reason);
+  }
+
+  #warn(reason: string): void {
     this.warn(`some output of job ${this.message.messageId} is not kept: ${reason}`);
   }
 }

@@ -61,6 +61,23 @@ describe("output", { concurrency: 4 }, () => {
     }
   });
 
+  it("keeps the end of a child's long text", async (t) => {
+    const scene = await Scene.open(t, server);
+    const folder = scene.application("");
+    const code = `
+      import { Queue } from "waybill-queue";
+      const queue = new Queue("${scene.name}");
+      queue.job("flood", (_, job) => {
+        for (let count = 0; count < 8000; count++) job.write("x".repeat(1000));
+        job.write("the end");
+      });
+      await queue.work({ processes: 1 });`;
+    writeFileSync(join(folder, "app.mjs"), code);
+    scene.start(folder, ["app.mjs"]);
+    const text = await textOf((await scene.queue.job("flood").send()).output());
+    assert.deepEqual([text.length, text.slice(-8)], [(4 << 20) + (64 << 10), "xthe end"]);
+  });
+
   it("can be read without following, and from a cursor", async (t) => {
     const scene = await Scene.open(t, server);
     const talk = scene.queue.job("talk", async (_, job) => {

@@ -74,10 +74,11 @@ async fn write_in_order(
 }
 
 async fn write_one(call: &Call<'_>, request: WriteOutput) -> Result<(), Failure> {
-    let WriteOutput { receipt_handle, from, text } = request;
+    let WriteOutput { receipt_handle, from, text, tail } = request;
     let handle = receipt_handle.ok_or_else(|| Failure::invalid("receiptHandle is missing"))?;
     let (token, _worker) = read_handle(&handle)?;
-    match call.core.write_output(&call.caller(), &token, from, text).await?.refusal {
+    let is_tail = tail == Some(true);
+    match call.core.write_output(&call.caller(), &token, from, text, is_tail).await?.refusal {
         Some(reason) => Err(Failure::new(StatusCode::CONFLICT, "OUTPUT_FULL", reason)),
         None => Ok(()),
     }

@@ -64,6 +64,7 @@ impl Messaging {
         token: &DeliveryToken,
         from: u64,
         text: String,
+        is_tail: bool,
     ) -> Result<OutputReceipt, Problem> {
         let _permit = caller.admit_call()?;
         let subscription = Subscription { group: &token.group, topic: &token.topic };
@@ -74,7 +75,8 @@ impl Messaging {
         else {
             return Err(Problem::HandleMalformed("it names no delivery".to_owned()));
         };
-        let write = OutputWrite { queue_id, offset, pop_time: handle.pop_time, from, text };
+        let write =
+            OutputWrite { queue_id, offset, pop_time: handle.pop_time, from, text, is_tail };
         Ok(self.messages.write_output(token, &write).await?)
     }
 

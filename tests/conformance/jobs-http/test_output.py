@@ -189,3 +189,38 @@ def test_a_note_of_the_command_begins_its_own_line(
     done = attempt(WAYBILL, "job", "output", *at)
     note = "--- some output is missing ---\n"
     assert (done.stdout, done.stderr) == ("halfwhole\nend", f"\n{note}{note}")
+
+
+def test_a_job_writes_after_its_last_timeout(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    queue = JobQueue(Cluster(stack, folder, **FIRST_USE), "q", retries=0)
+    name = queue.send(jobTimeoutMs=1000)
+    (job,) = queue.receive(**LONG)
+    until("the job has failed", lambda: queue.status(name)["state"] == "failed")
+    write(queue.sidecar, job, 0, "traceback")
+    assert streamed(queue, name) == "[1]traceback"
+
+
+def test_a_job_with_a_used_id_has_only_its_own_output(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    queue = JobQueue(Cluster(stack, folder, **FIRST_USE), "q")
+    for text in ("monday", "tuesday"):
+        queue.send(messageId="report")
+        (job,) = queue.receive(**LONG)
+        write(queue.sidecar, job, 0, text)
+        queue.report("ack", job)
+        assert streamed(queue, "report") == f"[1]{text}"
+
+
+def test_the_end_of_what_a_program_prints_is_kept(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    queue = JobQueue(Cluster(stack, folder, **FIRST_USE), "q")
+    name = queue.send()
+    at = ["--endpoint", queue.sidecar.address, "--queue", "q"]
+    whole = run(WAYBILL, "work", *at, "--keep-output", "--max-jobs", 1, "--", "seq", 1_000_000)
+    done = attempt(WAYBILL, "job", "output", *at, "--id", name)
+    is_cut_at_limits = done.stdout == whole[: 4 << 20] + whole[-(64 << 10) :]
+    assert is_cut_at_limits and done.stderr.count("some output is missing") == 1

@@ -17,12 +17,14 @@
 //! - `verdict`: `judge` says whether a worker's request still counts; pure
 //! - `deliveries`: the deliveries that may still speak, and the facts that memory has
 //! - `records`, `status`: the stored records of one job, their ranking, and the status from them
+//! - `last_delivery`: the delivery that may still write output after a cancel or a failure
 //! - `write`: `end_job` and `withdraw_end`
 //! - `notes`, `job_set`, `marks`, `mark_table`, `redrive_marks`: the tables
 
 mod deliveries;
 mod facts;
 mod job_set;
+mod last_delivery;
 mod mark_table;
 mod marks;
 mod notes;

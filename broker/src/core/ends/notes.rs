@@ -27,7 +27,7 @@ use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
 /// The most that a note adds to a batch: as a row, in a dead letter and in a result.
 pub(in crate::core) const NOTE_BYTES_MAX: usize = 44 * 1024;
 /// The most bytes of a result and its marks, without id, keys, error and body.
-const RESULT_BYTES: usize = 1_920;
+const RESULT_BYTES: usize = 1_960;
 
 pub(in crate::core) fn keeps_results(group: &SubscriptionGroupConfig) -> bool {
     RESULTS.switch(&group.attributes) == Some(true)

@@ -31,7 +31,7 @@ impl Letter {
         if row.is_open() { Self::named_in(&row.note) } else { None }
     }
 
-    fn named_in(note: &JobNote) -> Option<Self> {
+    pub(super) fn named_in(note: &JobNote) -> Option<Self> {
         let (topic, offset) = note.dead_letter?;
         Some(Self { queue: QueueKey { topic, queue: 0 }, offset })
     }

@@ -12,7 +12,7 @@ use super::records::Letter;
 use super::redrive_marks::LetterTable;
 use crate::core::ledger::Lease;
 use crate::rows::end::JobEnd;
-use crate::rows::note::{JobKey, JobNote};
+use crate::rows::note::{CancelledDelivery, JobKey, JobNote};
 
 /// The end that a job gets.
 pub(in crate::core) enum NewEnd<'a> {
@@ -24,8 +24,8 @@ pub(in crate::core) enum NewEnd<'a> {
     LateAck { note: &'a JobNote, attempts: u32, date_ms: i64 },
     /// A failure or an expiry.
     Failure(Failure<'a>),
-    /// Scans skip the job from this lease time on.
-    Cancel { now_ms: i64 },
+    /// Scans skip the job from this lease time on. `lease` is the one that it had.
+    Cancel { now_ms: i64, lease: Option<&'a Lease> },
     /// Another broker has stored the job. `note` is given if a worker has ever had it.
     Transfer { note: Option<&'a JobNote> },
 }
@@ -109,8 +109,16 @@ impl JobNotes {
                 row.put(self.key(job), batch);
                 self.remove(job, batch);
             }
-            NewEnd::Cancel { now_ms } => {
-                self.put(job, JobNote { cancelled_ms: Some(now_ms), ..JobNote::default() }, batch);
+            NewEnd::Cancel { now_ms, lease } => {
+                let mut note = JobNote { cancelled_ms: Some(now_ms), ..JobNote::default() };
+                if let Some(lease) = lease.filter(|lease| !lease.is_deferred()) {
+                    note.cancelled_delivery = Some(CancelledDelivery {
+                        pop: lease.pop_time_ms,
+                        attempt: lease.delivered_attempt(),
+                        was_running: lease.is_leased(now_ms),
+                    });
+                }
+                self.put(job, note, batch);
             }
             NewEnd::Failure(failure) => pending = self.record_failure(job, failure, batch),
         }

@@ -17,6 +17,7 @@ mod job_end;
 pub(super) mod job_filter;
 mod job_list;
 pub(super) mod job_names;
+mod job_origin;
 mod job_scan;
 mod job_sources;
 mod job_states;

@@ -8,7 +8,7 @@ use waybill_protocol::internal::Envelope;
 use waybill_protocol::internal::inherited::{FIRST_TOPIC, Sources, name_in_result};
 use waybill_protocol::internal::joins::PARENT;
 use waybill_protocol::job::{JobJoins, JobState, results};
-use waybill_protocol::message::{peek_sys_flag, properties, sys_flag};
+use waybill_protocol::message::{StoredMessage, peek_sys_flag, properties, sys_flag};
 use waybill_protocol::names::validate_topic;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
@@ -125,6 +125,12 @@ impl Settler {
         properties::add(&mut raw, results::ATTEMPTS, number.format(end.attempts));
         let stored_ms = first_stored::of(&job.properties, job.store_timestamp);
         properties::add(&mut raw, results::STORED_AT, number.format(stored_ms));
+        // The output of a copy's earlier runs has another time of storing.
+        if peek_sys_flag(&end.payload) & sys_flag::FOR_ONE_GROUP != 0
+            && let Ok(copy) = StoredMessage::decode(&mut end.payload.clone())
+        {
+            properties::add(&mut raw, results::BORN_AT, number.format(copy.born_timestamp));
+        }
         add_if_it_fits(&mut raw, results::STARTED_AT, started);
         add_if_it_fits(&mut raw, CANCELLATION, &key_text(&end.cancellation));
         let mut keys = key_of_id(&job_id);

@@ -259,7 +259,7 @@ impl Edit<'_> {
             });
             return Effect::Ended;
         }
-        of.notes.end_job(job, NewEnd::Cancel { now_ms }, &mut ends.rows);
+        of.notes.end_job(job, NewEnd::Cancel { now_ms, lease: lease.as_ref() }, &mut ends.rows);
         of.stats.count(Ending::Cancelled, 1);
         settler.state.count_function_ending(of, job, Ending::Cancelled, None);
         if message.is_some() {

@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 use waybill_protocol::internal::output::{
     DELIVERY_BYTES_MAX, OutputPage, OutputPosition, OutputQuery, OutputReceipt, OutputWrite,
+    TAIL_BYTES_MAX,
 };
 
 use super::*;
@@ -15,7 +16,18 @@ fn write_request(got: &Got, from: u64, text: &str) -> Command {
         pop_time: got.handle.pop_time,
         from,
         text: text.to_owned(),
+        is_tail: false,
     })
+}
+
+async fn write_tail(rig: &Rig, got: &Got, from: u64, text: &str) -> Option<String> {
+    let write = OutputWrite { is_tail: true, ..write_request(got, from, text).json().unwrap() };
+    let answer = rig.ok(command(own::WRITE_OUTPUT, &[]).with_json(&write)).await;
+    answer.json::<OutputReceipt>().unwrap().refusal
+}
+
+async fn is_too_late(rig: &Rig, got: &Got) -> bool {
+    rig.call(write_request(got, 1_000, "late")).await.code != response::SUCCESS
 }
 
 /// Returns the reason why some of the text is not kept.
@@ -170,4 +182,91 @@ async fn output_moves_with_its_job_once_and_a_reader_goes_on() {
     assert_eq!(read(target, "open").await, format!("[1]one[1]seen {unseen}[1]moved"));
     let rest = page(target, "open", OutputPosition { offset: 0, ..seen }, 0).await;
     assert_eq!(Vec::from_iter(rest.parts.into_iter().map(|part| part.text)), [&unseen, "moved"]);
+}
+
+async fn send_again(rig: &Rig, id: &str) {
+    rig.clock.advance(1_000);
+    let mut header = SendMessageRequestHeader::decode_v2(&send(id, &[]).ext).unwrap();
+    header.born_timestamp = rig.clock_now();
+    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body("x")).await;
+}
+
+#[tokio::test]
+async fn a_job_has_the_output_of_its_redrives_and_none_of_an_earlier_job_with_its_id() {
+    let rig = rig(&[RESULTS], &["a", "silent"]).await;
+    for _ in 0..2 {
+        let got = next(&rig).await;
+        write(&rig, &got, 0, &"earlier".repeat(30_000)).await;
+        report(&rig, &got, JobOutcome::Succeed.into()).await;
+    }
+    send_again(&rig, "silent").await;
+    report(&rig, &next(&rig).await, JobOutcome::Succeed.into()).await;
+    send_again(&rig, "a").await;
+    assert_eq!(read(&rig, "a").await, "");
+    let got = next(&rig).await;
+    write(&rig, &got, 0, "later").await;
+    report(&rig, &got, JobOutcome::Fail.into()).await;
+    let query = OutputQuery { message_id: "a".into(), is_tail: true, ..OutputQuery::default() };
+    let tail: OutputPage = rig.ok(query.request("g", "t")).await.json().unwrap();
+    assert_eq!(tail.parts.len(), 1);
+    assert!(!tail.has_earlier);
+    rig.clock.advance(1_000);
+    rig.redrive("g").await;
+    report(&rig, &next(&rig).await, JobOutcome::Succeed.into()).await;
+    assert_eq!(read(&rig, "a").await, "[1]later");
+    assert_eq!(read(&rig, "silent").await, "");
+
+    // Only the results move.
+    let pair = Pair::with_source(rig).await;
+    pair.transfer().await;
+    assert_eq!(read(&pair.target, "a").await, "[1]later");
+    assert_eq!(read(&pair.target, "silent").await, "");
+}
+
+#[tokio::test]
+async fn a_cancelled_job_writes_its_cleanup_for_a_while_and_readers_await_it() {
+    let rig = rig(&[RESULTS], &["a"]).await;
+    let got = next(&rig).await;
+    rig.ok(cancel("a")).await;
+    assert!(page(&rig, "a", OutputPosition::default(), 0).await.is_open);
+    write(&rig, &got, 0, "clean").await;
+    let rig = rig.reopen();
+    rig.clock.advance(MINUTE);
+    assert!(!page(&rig, "a", OutputPosition::default(), 0).await.is_open);
+    write(&rig, &got, 5, "up").await;
+    rig.clock.advance(10 * MINUTE);
+    assert!(is_too_late(&rig, &got).await);
+    assert_eq!(read(&rig, "a").await, "[1]cleanup");
+}
+
+#[tokio::test]
+async fn the_last_delivery_of_a_failed_job_writes_until_the_redrive() {
+    let rig = rig(&[RESULTS], &["a"]).await;
+    let first = next(&rig).await;
+    rig.clock.advance(2 * MINUTE);
+    let last = next(&rig).await;
+    rig.clock.advance(2 * MINUTE);
+    assert!(rig.pop("g", "t", 1, MINUTE).await.is_empty());
+    assert_eq!(status(&rig, "a").await.state, JobState::Failed);
+    assert!(is_too_late(&rig, &first).await);
+    write(&rig, &last, 0, "traceback").await;
+    rig.redrive("g").await;
+    assert!(is_too_late(&rig, &last).await);
+    assert_eq!(read(&rig, "a").await, "[2]traceback");
+}
+
+#[tokio::test]
+async fn the_tail_is_kept_beyond_the_limit_and_has_a_limit_of_its_own() {
+    let rig = rig(&[], &["a"]).await;
+    let got = next(&rig).await;
+    let from = DELIVERY_BYTES_MAX - 2;
+    let tail = "x".repeat(TAIL_BYTES_MAX as usize - 5) + "error";
+    let text = format!("ab, dropped, {tail}");
+    assert!(write(&rig, &got, from, &text).await.is_some());
+    for _repeat in 0..4 {
+        assert!(write_tail(&rig, &got, from, &text).await.is_some());
+    }
+    assert!(read(&rig, "a").await == format!("[1]…ab…{tail}"));
+    assert!(write_tail(&rig, &got, from + text.len() as u64, "more").await.is_some());
+    assert!(read(&rig, "a").await.ends_with("error…"));
 }

@@ -183,9 +183,9 @@ class Channel(ABC):
             raise
         return None
 
-    async def write_output(self, message: Message, sent_bytes: int, text: str) -> None:
+    async def write_output(self, message: Message, fields: Fields) -> None:
         """Appends to the output of a delivery, through any outage."""
-        entry = encode({"receiptHandle": message.receipt_handle, "from": sent_bytes, "text": text})
+        entry = encode({"receiptHandle": message.receipt_handle} | fields)
         broker = message.delivery.rsplit(":", 3)[0]
         await self.repeat(lambda: self._submit("output", entry, broker))
 

@@ -118,7 +118,7 @@ class Job:
             self._delivery.report_progress(Progress(fraction, printable(text[:256])))
 
     def write(self, text: str) -> None:
-        """Adds text to the job's output, in the background. An attempt keeps its first 4 MiB."""
+        """Adds text to the job's output, in the background. Long output loses its middle."""
         if self._delivery:
             self._delivery.write(str(text))
 

@@ -10,14 +10,12 @@ from urllib.parse import quote
 from ._channel import LAST_LOOK_S, Channel
 from ._errors import Error
 from ._message import Message
-from ._spool import Spool
+from ._spool import SLACK_LENGTH, START_LENGTH, TAIL_LENGTH, Spool
 from ._threads import notify
 from ._wire import Fields, log, printable
 
 PAUSE_S = 0.2
 CALL_CHARACTERS = 256 << 10
-# With this much, the server reaches its limit, and records the gap itself.
-UNSENT_CHARACTERS = (4 << 20) + 1
 LAST_WORDS_S = 5
 WAIT_S = 10
 
@@ -42,7 +40,10 @@ class Output:
 
 
 class Writer:
-    """Collects the text of one delivery on any thread, and sends it on the worker's loop."""
+    """Collects the text of one delivery on any thread, and sends it on the worker's loop.
+
+    Once the server has refused text, only the tail is collected, and sent at the job's end.
+    """
 
     def __init__(
         self,
@@ -58,7 +59,7 @@ class Writer:
         self._lock = threading.RLock()
         self._unsent: list[str] = []
         self._unsent_characters = 0
-        self._is_closed = False
+        self._is_closed = self._is_refused = False
         self._has_ended = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
 
@@ -67,18 +68,17 @@ class Writer:
             if self._is_closed or not text:
                 return
             is_first = not self._unsent
-            text = text[: UNSENT_CHARACTERS - self._unsent_characters]
             self._unsent.append(text)
             self._unsent_characters += len(text)
             if self._spool:
                 self._spool.add(text)
-            self._is_closed = self._unsent_characters == UNSENT_CHARACTERS
+            self._trim(SLACK_LENGTH)
         # Only now: the loop may run at once, and would start nothing without the text.
         if is_first:
             notify(self._loop, self._start)
 
     async def finish(self) -> None:
-        """Waits briefly for the last text, since the server takes none after the job's end."""
+        """Waits briefly for the last text, since the server takes none after a success."""
         self._is_closed = True
         self._has_ended.set()
         self._start()
@@ -93,6 +93,16 @@ class Writer:
         if self._unsent and (not self._sender or self._sender.done()):
             self._sender = self._loop.create_task(self._send_all())
 
+    def _trim(self, slack: int) -> None:
+        """Drops what the server would refuse, if that is more than `slack` characters."""
+        start = 0 if self._is_refused else START_LENGTH
+        if self._unsent_characters > start + TAIL_LENGTH + slack:
+            text = "".join(self._unsent)
+            self._unsent = [text[:start] + text[-TAIL_LENGTH:]]
+            self._unsent_characters = start + TAIL_LENGTH
+            if self._is_refused:
+                self._sent_bytes += len(printable(text[:-TAIL_LENGTH]).encode())
+
     def _take(self) -> str:
         with self._lock:
             text = "".join(self._unsent)
@@ -103,9 +113,11 @@ class Writer:
     async def _send_all(self) -> None:
         while text := self._take():
             try:
-                await self._channel.write_output(self._message, self._sent_bytes, text)
+                fields = {"from": self._sent_bytes, "text": text}
+                await self._channel.write_output(self._message, fields)
             except Error as error:
-                return self._give_up(str(error))
+                self._warn(str(error))
+                return await self._send_tail(text)
             self._sent_bytes += len(text.encode())
             if self._spool:
                 self._spool.mark_sent(self._sent_bytes)
@@ -113,9 +125,25 @@ class Writer:
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(self._has_ended.wait(), PAUSE_S)
 
+    async def _send_tail(self, refused: str) -> None:
+        with self._lock:
+            self._unsent.insert(0, refused)
+            self._unsent_characters += len(refused)
+            self._is_refused = True
+        await self._has_ended.wait()
+        with self._lock:
+            self._trim(0)
+        text = self._take()
+        with contextlib.suppress(Error):
+            fields = {"from": self._sent_bytes, "text": text, "tail": True}
+            await self._channel.write_output(self._message, fields)
+
     def _give_up(self, reason: str) -> None:
         with self._lock:
             self._is_closed, self._unsent = True, []
+        self._warn(reason)
+
+    def _warn(self, reason: str) -> None:
         log.warning("some output of job %s is not kept: %s", self._message.message_id, reason)
 
 

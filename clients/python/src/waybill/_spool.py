@@ -12,6 +12,12 @@ from ._wire import printable
 
 # The file begins with the number of bytes that the server has. The text follows.
 HEAD = struct.Struct("Q")
+# The server refuses the text before it is this long, and records the gap itself.
+START_LENGTH = (4 << 20) + 4
+# It still takes this much of the end.
+TAIL_LENGTH = 64 << 10
+# The middle of a text is dropped in steps of this length.
+SLACK_LENGTH = 1 << 20
 
 
 class Spool:
@@ -25,9 +31,20 @@ class Spool:
         data = printable(text).encode()
         self._end += len(data)
         self._store(data, self._end - len(data))
+        if self._end > HEAD.size + START_LENGTH + TAIL_LENGTH + SLACK_LENGTH:
+            self._drop_middle()
 
     def mark_sent(self, sent_bytes: int) -> None:
         self._store(HEAD.pack(sent_bytes), 0)
+
+    def _drop_middle(self) -> None:
+        tail_position = self._end - TAIL_LENGTH
+        self._end = HEAD.size + START_LENGTH + TAIL_LENGTH
+        if os.getpid() == self._owner:
+            with contextlib.suppress(OSError):
+                tail = os.pread(self._descriptor, TAIL_LENGTH, tail_position)
+                os.pwrite(self._descriptor, tail, HEAD.size + START_LENGTH)
+                os.ftruncate(self._descriptor, self._end)
 
     def _store(self, data: bytes, position: int) -> None:
         # A process that the job has forked would write over the job's own text.

@@ -1,5 +1,5 @@
 // Passes a job's text from a child to its worker, which sends it even if the child dies.
-import { type OutputSink, UNSENT_CHARACTERS } from "../output.js";
+import { type OutputSink, SLACK_CHARACTERS, START_CHARACTERS, TAIL_CHARACTERS } from "../output.js";
 
 const WINDOW_MS = 100;
 /** Further writes in a window share a message, so that a tight loop cannot flood the worker. */
@@ -7,7 +7,7 @@ const WINDOW_MESSAGES = 200;
 
 export class OutputRelay implements OutputSink {
   #unsent = "";
-  #roomCharacters = UNSENT_CHARACTERS;
+  #roomCharacters = START_CHARACTERS;
   #windowEndMs = 0;
   #messages = 0;
   #timer?: NodeJS.Timeout;
@@ -15,9 +15,9 @@ export class OutputRelay implements OutputSink {
   constructor(private readonly pass: (text: string) => void) {}
 
   write(text: string): void {
-    const kept = text.slice(0, this.#roomCharacters);
-    this.#roomCharacters -= kept.length;
-    this.#unsent += kept;
+    if (text.length > this.#roomCharacters) return this.#writeTail(text);
+    this.#roomCharacters -= text.length;
+    this.#unsent += text;
     // A job that computes lets no timer fire, so the clock decides.
     const nowMs = performance.now();
     if (nowMs >= this.#windowEndMs) {
@@ -31,6 +31,18 @@ export class OutputRelay implements OutputSink {
   finish(): Promise<void> {
     this.#flush();
     return Promise.resolve();
+  }
+
+  /** Beyond the limit, text goes only while the event loop turns, so that no messages pile up. */
+  #writeTail(text: string): void {
+    if (this.#roomCharacters >= 0) {
+      this.#unsent += text.slice(0, this.#roomCharacters);
+      this.#flush();
+    }
+    this.#unsent += text.slice(Math.max(this.#roomCharacters, 0));
+    this.#roomCharacters = -1;
+    if (this.#unsent.length > SLACK_CHARACTERS) this.#unsent = this.#unsent.slice(-TAIL_CHARACTERS);
+    this.#timer ??= setTimeout(() => this.#flush(), WINDOW_MS);
   }
 
   #flush(): void {

@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::remoting::codes::own;
 use crate::remoting::{Command, JsonBody};
 
-/// The most bytes of text that are kept of one delivery.
+/// The most bytes that are kept from the start of a delivery's text.
 pub const DELIVERY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The most bytes that are kept from its end, beyond that limit.
+pub const TAIL_BYTES_MAX: u64 = 64 * 1024;
 /// The most bytes of text in one write.
 pub const WRITE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -24,12 +26,15 @@ pub struct OutputWrite {
     pub from: u64,
     /// The text.
     pub text: String,
+    /// Whether it is the end of a delivery's text, of which an earlier write was refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tail: bool,
 }
 
 /// The response to WRITE_OUTPUT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputReceipt {
-    /// Why some of the text is not kept. The delivery should write no more.
+    /// Why some of the text is not kept. The delivery should write only its tail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
 }
@@ -100,7 +105,7 @@ pub struct OutputPage {
     pub has_more: bool,
     /// Whether a tail leaves out earlier text.
     pub has_earlier: bool,
-    /// Whether this broker has the job as unfinished, so that it may write more here.
+    /// Whether the job may write more here: it is unfinished, or was stopped a moment ago.
     pub is_open: bool,
 }
 

@@ -15,6 +15,8 @@ pub const JOB_TOPIC: &str = "WAYBILL_JOB_TOPIC";
 pub const ATTEMPTS: &str = "WAYBILL_ATTEMPTS";
 /// The property with the time at which the job was stored, in Unix milliseconds.
 pub const STORED_AT: &str = "WAYBILL_STORED_AT";
+/// The property with the time of the job's send, if a redrive or a move has stored it again.
+pub const BORN_AT: &str = "WAYBILL_BORN_AT";
 /// The property with the start of the delivery that ended the job, if one did.
 pub const STARTED_AT: &str = "WAYBILL_STARTED_AT";
 /// The property with the job's tag.

@@ -15,8 +15,11 @@ pub struct WriteOutput {
     /// The UTF-8 bytes that this delivery has written before. A repeated call then adds nothing.
     #[schemars(extend("format" = "int64"))]
     pub from: u64,
-    /// Up to 1 MiB. A delivery keeps 4 MiB in all.
+    /// Up to 1 MiB. A delivery keeps its first 4 MiB.
     pub text: String,
+    /// True for the end of the text, after an earlier write was refused. Its last 64 KiB are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tail: Option<bool>,
 }
 
 impl Lenient for WriteOutput {
@@ -51,6 +54,6 @@ pub struct OutputAnswer {
     pub next: String,
     /// Whether the next call may find more without waiting.
     pub more: bool,
-    /// Whether the job has ended, and no output follows.
+    /// Whether the job has ended, and no more output is expected.
     pub ended: bool,
 }

@@ -443,16 +443,20 @@ def output(trial):
 
 @case
 def endless_output(trial):
-    """Text beyond the limit, or a server that does not answer it, costs the job nothing."""
+    """Long text keeps its start and its end. Neither it nor a silent server costs the job."""
     trial.create()
     text = "x😀" * 100_000
-    job = trial.send(*["write"] * 12, "wait", value=text)
+    job = trial.send(*["write"] * 13, "wait", value=text)
     trial.work()
     trial.until("the limit is reached", lambda: b"OUTPUT_FULL" in trial.proxy.responses)
     trial.open_gate()
     assert trial.reaches(job, "succeeded")["attempts"] == 1
-    kept = (12 * text).encode()[: 4 << 20].decode(errors="ignore")
-    is_cut_at_limit = shown(trial.caller().ask("output", id=job)) == f"[1]{kept}…"
+    whole = (13 * text).encode()
+    start = whole[: 4 << 20].decode(errors="ignore")
+    tail = whole[-(64 << 10) :].decode(errors="ignore")
+    # The gap is told twice if a page ends in it.
+    found = shown(trial.caller().ask("output", id=job)).replace("……", "…")
+    is_cut_at_limit = found == f"[1]{start}…{tail}"
     assert is_cut_at_limit
 
     fault = trial.proxy.plan("delay", "/output")

@@ -49,6 +49,7 @@ impl OutputArgs {
         let mut has_printed = false;
         let mut has_warned = false;
         let mut is_mid_line = false;
+        let mut is_in_gap = false;
         loop {
             let page = match client.job_output(&self.topic, &self.group, &id, &after, wait).await {
                 Ok(page) => page,
@@ -61,8 +62,13 @@ impl OutputArgs {
                 }
                 Err(error) => return Err(Failure::from(error).after("cannot read the output")),
             };
-            for part in &page.parts {
-                if !print(part, has_printed, &mut is_mid_line, format)? {
+            for mut part in page.parts {
+                // A follower hears of a gap when it begins, and again with the text after it.
+                if is_in_gap && !part.first && format != Format::Json {
+                    part.gap = false;
+                }
+                is_in_gap = part.text.is_empty();
+                if !print(&part, has_printed, &mut is_mid_line, format)? {
                     return Ok(());
                 }
                 has_printed = true;

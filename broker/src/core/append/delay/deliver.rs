@@ -315,7 +315,7 @@ impl Appender {
                         let cancellations = due.cancellations.get(&row.position);
                         for group in cancellations.into_iter().flatten().flat_map(|it| &it.group) {
                             let notes = self.state.notes.open(group.id, queue.topic);
-                            let end = NewEnd::Cancel { now_ms: self.state.now() };
+                            let end = NewEnd::Cancel { now_ms: self.state.now(), lease: None };
                             notes.end_job((queue.queue, **next), end, &mut batch);
                         }
                         link(&mut batch, row, queue, next, now);

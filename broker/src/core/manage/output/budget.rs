@@ -1,10 +1,14 @@
 //! Decides how much of a write is kept. Pure.
 
-use waybill_protocol::internal::output::DELIVERY_BYTES_MAX;
+use waybill_protocol::internal::output::{DELIVERY_BYTES_MAX, TAIL_BYTES_MAX};
 
 /// What a delivery keeps once half of the share is taken. Jobs that write without end then leave
 /// the other half to those that write a few lines.
 const SCARCE_DELIVERY_BYTES: u64 = 64 * 1024;
+/// All tails of a delivery may take this much, because a write whose response is lost is repeated.
+const ALL_TAILS_BYTES: u64 = 4 * TAIL_BYTES_MAX;
+const NO_SPACE: &str =
+    "the broker has no more space for output; write less, or grow its volume or logBytesMax";
 /// The records of gaps may exceed the share by this part of it.
 const GAPS_DIVISOR: u64 = 8;
 
@@ -22,18 +26,34 @@ impl Budget {
         let is_scarce = self.stored > self.share / 2;
         let limit = if is_scarce { SCARCE_DELIVERY_BYTES } else { DELIVERY_BYTES_MAX };
         let of_delivery = limit.saturating_sub(from);
-        let of_broker = self.room.min(self.share.saturating_sub(self.stored));
+        let of_broker = self.free_bytes();
         let kept = start_of(text, of_delivery.min(of_broker));
         if kept.len() == text.len() {
             return (kept, None);
         }
         let reason = if is_scarce || of_broker < of_delivery {
-            "the broker has no more space for output; write less, or grow its volume or logBytesMax"
-                .to_owned()
+            NO_SPACE.to_owned()
         } else {
             format!("an attempt keeps {limit} bytes of output; write less, or store it elsewhere")
         };
         (kept, Some(reason))
+    }
+
+    /// Like [`Self::admit`] for the end of a tail. Earlier tails have taken `used` bytes.
+    pub(super) fn admit_tail(self, used: u64, text: &str) -> (&str, Option<String>) {
+        let of_delivery = TAIL_BYTES_MAX.min(ALL_TAILS_BYTES.saturating_sub(used));
+        let kept = end_of(text, of_delivery.min(self.free_bytes()));
+        if kept.len() == text.len() {
+            return (kept, None);
+        }
+        if self.free_bytes() < of_delivery {
+            return (kept, Some(NO_SPACE.to_owned()));
+        }
+        (kept, Some(format!("an attempt keeps one tail of {TAIL_BYTES_MAX} bytes")))
+    }
+
+    fn free_bytes(self) -> u64 {
+        self.room.min(self.share.saturating_sub(self.stored))
     }
 
     pub(super) fn admits_gap(self) -> bool {
@@ -50,6 +70,12 @@ impl Budget {
 pub(super) fn start_of(text: &str, bytes: u64) -> &str {
     let most = usize::try_from(bytes).unwrap_or(usize::MAX).min(text.len());
     (0..=most).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// Returns the whole characters among the last `bytes` of a text.
+fn end_of(text: &str, bytes: u64) -> &str {
+    let least = text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX));
+    (least..=text.len()).find_map(|start| text.get(start..)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -72,6 +98,12 @@ mod tests {
         let half_full = Budget { stored: AMPLE.share / 2 + 1, ..AMPLE };
         assert_eq!(half_full.admit(SCARCE_DELIVERY_BYTES, "more").0, "");
         assert_eq!(half_full.admit(0, "a line"), ("a line", None));
+    }
+
+    #[test]
+    fn a_tail_keeps_its_end_within_the_space_of_delivery_and_broker() {
+        assert_eq!(AMPLE.admit_tail(ALL_TAILS_BYTES - 2, "aéb").0, "b");
+        assert_eq!(Budget { room: 3, ..AMPLE }.admit_tail(0, "aéb").0, "éb");
     }
 
     #[test]

@@ -4,11 +4,13 @@
 //! - `write`, `read`: the two requests
 //! - `moved`: both sides of a transfer
 //! - `budget`: how much of a write is kept; pure
+//! - `owner`: tells jobs with one id apart; pure
 //! - `parts`: turns stored chunks into what a reader has not seen; pure
 //! - `readers`: wakes those who wait for text
 
 mod budget;
 mod moved;
+mod owner;
 mod parts;
 mod read;
 mod readers;

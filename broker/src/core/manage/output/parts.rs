@@ -25,7 +25,9 @@ pub(super) fn add(page: &mut OutputPage, offset: u64, chunk: &Chunk) {
     let text = text.unwrap_or_default();
     let follows_gap = chunk.from > seen;
     match page.parts.last_mut() {
-        Some(last) if !is_first && !follows_gap => {
+        // The record of a gap and the text after it are one part.
+        Some(last) if !is_first && (!follows_gap || last.text.is_empty()) => {
+            last.follows_gap |= follows_gap;
             last.text.push_str(text);
             last.end = *position;
         }

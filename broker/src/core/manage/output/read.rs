@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::internal::output::{OutputPage, OutputQuery};
-use waybill_protocol::job::JobName;
+use waybill_protocol::job::{JobName, JobState, JobStatus};
 use waybill_store::KeyHash;
 
+use super::owner::Owner;
 use super::{parts, queue_of};
 use crate::core::inspect::job_status::StatusQuery;
 use crate::core::inspect::members::ClientDirectory;
@@ -20,6 +21,8 @@ const PAGE_CHUNKS: usize = 512;
 const PAGE_BYTES: u64 = 128 * 1024;
 /// The most chunks of a job that are passed on the way to its tail.
 const TAIL_SEARCH_CHUNKS: usize = 256 * 1024;
+/// The time for which readers await the last words of a job that was cancelled or has timed out.
+const CLEANUP_MS: i64 = 3_000;
 
 impl Manager {
     /// Returns the next page of a job's output. Without any, it waits for text or the job's end.
@@ -49,34 +52,73 @@ impl Manager {
         // The wait begins before the look, so that no write falls between them. And the state is
         // read before the text, so that an end never overtakes the last words.
         let written = watch.written();
-        let mut is_open = self.may_write_more(&status, clients, gone).await?;
-        let mut page = self.output_page(&job, query).await?;
-        if is_open && page.parts.is_empty() && !page.has_more && query.wait_ms > 0 {
+        let mut found = self.status_here(&status, clients, gone).await?;
+        let mut owner = Owner::Unknown;
+        if let Some(found) = &found
+            && let Some(record) = self.inspect.record_of(group, found).await?
+        {
+            owner = Owner::of(found, &record);
+        }
+        let mut cleanup = self.cleanup_time((group_id, topic_id), found.as_ref())?;
+        let is_unfinished =
+            |found: &Option<JobStatus>| found.as_ref().is_some_and(|job| !job.state.has_ended());
+        let mut page = self.output_page(&job, owner, query).await?;
+        let may_write = is_unfinished(&found) || !cleanup.is_zero();
+        if may_write && page.parts.is_empty() && !page.has_more && query.wait_ms > 0 {
             status.wait = Duration::from_millis(query.wait_ms);
             tokio::select! {
                 () = written => {}
-                later = self.may_write_more(&status, clients, gone) => is_open = later?,
+                later = self.status_here(&status, clients, gone), if cleanup.is_zero() => {
+                    found = later?;
+                }
+                () = tokio::time::sleep(cleanup.min(status.wait)), if !cleanup.is_zero() => {}
             }
-            page = self.output_page(&job, query).await?;
+            cleanup = self.cleanup_time((group_id, topic_id), found.as_ref())?;
+            page = self.output_page(&job, owner, query).await?;
         }
-        Ok(OutputPage { is_open, ..page })
+        Ok(OutputPage { is_open: is_unfinished(&found) || !cleanup.is_zero(), ..page })
     }
 
-    /// Returns whether the job is unfinished here, at the end of the query's wait.
-    async fn may_write_more(
+    /// Returns the job's status at the end of the query's wait, if this broker has the job.
+    async fn status_here(
         &self,
         status: &StatusQuery<'_>,
         clients: &(dyn ClientDirectory + Sync),
         gone: &CancellationToken,
-    ) -> Result<bool, BrokerError> {
+    ) -> Result<Option<JobStatus>, BrokerError> {
         match self.inspect.job_status(status, clients, gone).await {
-            Ok(found) => Ok(!found.status.state.has_ended()),
-            Err(BrokerError::NotFound(_)) => Ok(false),
+            Ok(found) => Ok(Some(found.status)),
+            Err(BrokerError::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    async fn output_page(&self, job: &str, query: &OutputQuery) -> Result<OutputPage, BrokerError> {
+    /// Returns the rest of the time in which a job that was stopped is expected to clean up.
+    fn cleanup_time(
+        &self,
+        (group, topic): (u32, u32),
+        job: Option<&JobStatus>,
+    ) -> Result<Duration, BrokerError> {
+        let state = &*self.state;
+        let stopped = job.filter(|job| matches!(job.state, JobState::Cancelled | JobState::Failed));
+        let place = stopped.and_then(|job| job.queue_id.zip(job.offset));
+        let Some((place, notes)) = place.zip(state.notes.find(group, topic)) else {
+            return Ok(Duration::ZERO);
+        };
+        Ok(match notes.last_delivery(&state.store, place, (state.now(), state.date()))? {
+            Some(last) if last.is_cut_off && (0..CLEANUP_MS).contains(&last.age_ms) => {
+                Duration::from_millis((CLEANUP_MS - last.age_ms).unsigned_abs())
+            }
+            _ => Duration::ZERO,
+        })
+    }
+
+    async fn output_page(
+        &self,
+        job: &str,
+        owner: Owner,
+        query: &OutputQuery,
+    ) -> Result<OutputPage, BrokerError> {
         let mut page = OutputPage { next: query.after, ..OutputPage::default() };
         let Some(topic) = self.state.catalog.topic(OUTPUT_TOPIC) else { return Ok(page) };
         let store = &self.state.store;
@@ -92,7 +134,11 @@ impl Manager {
         let (mut offsets, end) = store.key_offsets(queue, JOB, KeyHash::of(job), unread, max)?;
         if query.is_tail {
             let earlier = offsets.len() - self.tail_length(topic.id, &offsets)?;
-            page.has_earlier = earlier > 0;
+            if let Some(offset) = offsets.get(..earlier).and_then(<[u64]>::last) {
+                let before = self.chunk_at(topic.id, *offset).await?;
+                page.has_earlier = before
+                    .is_none_or(|(entry, chunk)| owner.has_written(&chunk, entry.store_time_ms));
+            }
             offsets.drain(..earlier);
         }
         let mut bytes = 0;
@@ -103,8 +149,11 @@ impl Manager {
             }
             let Some((entry, chunk)) = self.chunk_at(topic.id, offset).await? else { continue };
             bytes += u64::from(entry.len);
+            // A follower gets the rest of its delivery, even if a new job has taken the id since.
+            let is_wanted = owner.has_written(&chunk, entry.store_time_ms)
+                || chunk.pop_time_ms == query.after.pop_time;
             // The index has only hashes.
-            if chunk.job == job {
+            if chunk.job == job && is_wanted {
                 parts::add(&mut page, offset, &chunk);
             }
         }

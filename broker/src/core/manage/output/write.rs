@@ -7,16 +7,18 @@ use tokio::time::Instant;
 use tracing::warn;
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::internal::output::{OutputReceipt, OutputWrite, WRITE_BYTES_MAX};
-use waybill_protocol::message::peek_properties;
+use waybill_protocol::message::StoredMessage;
 use waybill_store::{Admit, Batch, Commit, StoreError};
 
 use super::budget::{Budget, start_of};
 use super::queue_of;
 use crate::core::append::send::{encode, own_message};
+use crate::core::ends::Letter;
 use crate::core::manage::Manager;
+use crate::core::state::first_stored;
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
-use crate::rows::output::{self, Chunk, JOB, OUTPUT_TOPIC};
+use crate::rows::output::{self, Chunk, JOB, OUTPUT_TOPIC, Origin};
 
 /// The most text of one message, which fits into a write of the smallest log.
 const CHUNK_BYTES: u64 = 16 * 1024;
@@ -24,6 +26,15 @@ const CHUNK_BYTES: u64 = 16 * 1024;
 const MEASURED_MS: i64 = 1_000;
 /// The number of deliveries whose bytes are counted. The count then begins anew.
 const WRITERS_MAX: usize = 16_384;
+/// The time after a cancel or a failure in which the job's last delivery may still write.
+const LAST_WORDS_MS: i64 = 600_000;
+
+/// The bytes that are kept of one delivery.
+#[derive(Default)]
+struct KeptBytes {
+    start: u64,
+    tails: u64,
+}
 
 /// What the writers of output share.
 #[derive(Default)]
@@ -35,16 +46,64 @@ pub(super) struct Account {
     /// The offset and the total of the oldest stored chunk, as last read.
     oldest: Option<(u64, u64)>,
     /// The kept bytes by job and pop time, since a writer may state any position.
-    kept: HashMap<(String, i64), u64>,
+    kept: HashMap<(String, i64), KeptBytes>,
     refusals: LogLimiter,
+}
+
+impl Account {
+    /// Returns the pieces of a write that are kept, and the reason if they are not all of it.
+    fn admit<'a>(
+        &mut self,
+        job: &str,
+        write: &'a OutputWrite,
+    ) -> (Vec<(u64, &'a str)>, Option<String>) {
+        if self.kept.len() >= WRITERS_MAX {
+            self.kept.clear();
+        }
+        let earlier = self.kept.entry((job.to_owned(), write.pop_time)).or_default();
+        if write.is_tail {
+            let (kept, refusal) = self.budget.admit_tail(earlier.tails, &write.text);
+            earlier.tails += kept.len() as u64;
+            if !kept.is_empty() {
+                let from = write.from.saturating_add((write.text.len() - kept.len()) as u64);
+                return (split(from, kept), refusal);
+            }
+            return (self.with_gap(write.from, "", refusal.is_some()), refusal);
+        }
+        let (kept, refusal) = self.budget.admit(write.from.max(earlier.start), &write.text);
+        earlier.start += kept.len() as u64;
+        (self.with_gap(write.from, kept, refusal.is_some()), refusal)
+    }
+
+    fn with_gap<'a>(&self, from: u64, kept: &'a str, is_cut: bool) -> Vec<(u64, &'a str)> {
+        let mut pieces = split(from, kept);
+        if is_cut && self.budget.admits_gap() {
+            // Readers skip all that a gap covers, and the tail may bring the refused text again.
+            pieces.push((from.saturating_add(kept.len() as u64 + 1), ""));
+        }
+        pieces
+    }
 }
 
 impl Manager {
     /// Durably appends text to the output of a job, or as much of it as there is space for.
     ///
     /// # Errors
-    /// The job has ended or was delivered again, the text is too long, or the store fails.
+    /// The job has succeeded or was delivered again, the text is too long, or the store fails.
     pub(crate) async fn write_output(
+        &self,
+        names: (&str, &str),
+        write: &OutputWrite,
+    ) -> Result<OutputReceipt, BrokerError> {
+        match self.try_write_output(names, write).await {
+            // The job may have failed just now, and the record of that is read from the log.
+            Err(BrokerError::StaleHandle(_)) => self.state.store.barrier().await?,
+            answer => return answer,
+        };
+        self.try_write_output(names, write).await
+    }
+
+    async fn try_write_output(
         &self,
         (group, topic): (&str, &str),
         write: &OutputWrite,
@@ -55,7 +114,7 @@ impl Manager {
             return Err(BrokerError::InvalidParameter(reason));
         }
         let of = self.state.group_topic_by_name(group, topic)?.ok_or_else(too_late)?;
-        attempt_of(&of, write, |_attempt| Ok(()))?;
+        self.with_attempt(&of, write, |_attempt| Ok(()))?;
         match self.state.store.admit(Admit::Append) {
             // The last space of a disk is for the ends of jobs.
             Err(StoreError::DiskFull) => {
@@ -64,36 +123,26 @@ impl Manager {
             admitted => admitted?,
         }
         let message = self.state.job_message(of.topic, (write.queue_id, write.offset)).await?;
-        let message = message.ok_or_else(too_late)?;
-        let properties = peek_properties(&message.payload).unwrap_or_default();
-        let id = self.state.job_id(properties, message.entry.position);
+        let mut message = message.ok_or_else(too_late)?;
+        let stored = StoredMessage::decode(&mut message.payload).map_err(|_damage| too_late())?;
+        let id = self.state.job_id(&stored.properties, message.entry.position);
+        let origin = Origin {
+            born_ms: stored.born_timestamp,
+            stored_ms: first_stored::of(&stored.properties, stored.store_timestamp),
+        };
         let job = output::key(of.group, of.topic, &id);
         let output_topic = self.state.hidden_topic(OUTPUT_TOPIC).await?;
         self.state.store.index_property(queue_of(output_topic), JOB);
 
         let mut account = self.output.account.lock().await;
         self.measure_output(&mut account, output_topic).await?;
-        if account.kept.len() >= WRITERS_MAX {
-            account.kept.clear();
-        }
-        let budget = account.budget;
-        let earlier = account.kept.entry((job.clone(), write.pop_time)).or_default();
-        let (kept, refusal) = budget.admit(write.from.max(*earlier), &write.text);
-        *earlier += kept.len() as u64;
-        let mut pieces = split(write.from, kept);
-        if let Some(reason) = &refusal {
-            if account.budget.admits_gap() {
-                pieces.push((write.from.saturating_add(bytes as u64), ""));
-            }
-            if account.refusals.record(Instant::now().into_std()).is_some() {
-                warn!(group, topic, id, reason, "some output of a job is not kept");
-            }
-        }
-        let last_commit = attempt_of(&of, write, |attempt| {
+        let (last_commit, refusal) = self.with_attempt(&of, write, |attempt| {
+            let (pieces, refusal) = account.admit(&job, write);
             let mut commit = None;
             for (from, text) in pieces {
                 let chunk = Chunk {
                     job: job.clone(),
+                    origin: Some(origin),
                     pop_time_ms: write.pop_time,
                     attempt,
                     from,
@@ -102,14 +151,52 @@ impl Manager {
                 };
                 commit = Some(self.append_chunk(&mut account, output_topic, chunk)?);
             }
-            Ok(commit)
+            Ok((commit, refusal))
         })?;
+        if let Some(reason) = &refusal
+            && account.refusals.record(Instant::now().into_std()).is_some()
+        {
+            warn!(group, topic, id, reason, "some output of a job is not kept");
+        }
         drop(account);
         if let Some(commit) = last_commit {
             commit.await?;
             self.output.readers.wake(&job);
         }
         Ok(OutputReceipt { refusal })
+    }
+
+    /// Calls `act` with the attempt of the write's delivery, under the lock of its ledger.
+    ///
+    /// So no text enters the log after the job's success, or after the next delivery has begun. A
+    /// delivery that has timed out, has failed or was cancelled may still say its last words.
+    fn with_attempt<T>(
+        &self,
+        of: &GroupTopic,
+        write: &OutputWrite,
+        act: impl FnOnce(u32) -> Result<T, BrokerError>,
+    ) -> Result<T, BrokerError> {
+        let state = &*self.state;
+        let OutputWrite { queue_id, offset, pop_time, .. } = *write;
+        let ledger = of.open_ledger().ok_or_else(too_late)?;
+        if let Some(lease) = ledger.get(queue_id, offset) {
+            if lease.pop_time_ms != pop_time || lease.is_deferred() {
+                return Err(too_late());
+            }
+            return act(lease.delivered_attempt());
+        }
+        let times = (state.now(), state.date());
+        let last = of.notes.last_delivery(&state.store, (queue_id, offset), times)?;
+        let last = last.ok_or_else(too_late)?;
+        let is_redriven =
+            |letter: Letter| state.redrive_marks.is_undone(letter.queue, letter.offset);
+        if last.pop_time_ms != pop_time
+            || last.age_ms > LAST_WORDS_MS
+            || last.letter.is_some_and(is_redriven)
+        {
+            return Err(too_late());
+        }
+        act(last.attempt)
     }
 
     pub(super) fn append_chunk(
@@ -162,21 +249,6 @@ impl Manager {
     }
 }
 
-/// Calls `act` with the attempt of the write's delivery, under the lock of its ledger.
-///
-/// So no text enters the log after the job's end, or after the next delivery has begun. A delivery
-/// that has only timed out or failed may still say its last words.
-fn attempt_of<T>(
-    of: &GroupTopic,
-    write: &OutputWrite,
-    act: impl FnOnce(u32) -> Result<T, BrokerError>,
-) -> Result<T, BrokerError> {
-    let ledger = of.open_ledger().ok_or_else(too_late)?;
-    let lease = ledger.get(write.queue_id, write.offset);
-    let lease = lease.filter(|lease| lease.pop_time_ms == write.pop_time && !lease.is_deferred());
-    act(lease.ok_or_else(too_late)?.delivered_attempt())
-}
-
 fn too_late() -> BrokerError {
     BrokerError::StaleHandle("the job has ended, or was delivered again".into())
 }
@@ -187,7 +259,7 @@ fn split(mut from: u64, mut text: &str) -> Vec<(u64, &str)> {
     while !text.is_empty() {
         let piece = start_of(text, CHUNK_BYTES);
         pieces.push((from, piece));
-        from += piece.len() as u64;
+        from = from.saturating_add(piece.len() as u64);
         text = text.get(piece.len()..).unwrap_or_default();
     }
     pieces

@@ -118,7 +118,7 @@ public final class Job {
     }
   }
 
-  /** Adds text to the job's output. It never blocks. An attempt keeps its first 4 MiB. */
+  /** Adds text to the job's output. It never blocks. Long output loses its middle. */
   public void write(String text) {
     output.write(String.valueOf(text));
   }

@@ -8,20 +8,30 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** Collects the text of one delivery, and sends it on a thread of its own. */
+/**
+ * Collects the text of one delivery, and sends it on a thread of its own. Once the server has
+ * refused text, only the tail is collected, and sent at the job's end.
+ */
 final class OutputWriter {
   private static final long PAUSE_MS = 200;
   private static final int CALL_CHARACTERS = 256 << 10;
   private static final long LAST_WORDS_MS = 5000;
 
   /** With this much, the server reaches its limit, and records the gap itself. */
-  private static final int UNSENT_CHARACTERS = (4 << 20) + 1;
+  private static final int START_CHARACTERS = (4 << 20) + 4;
+
+  /** The server still takes this much of the end. */
+  private static final int TAIL_CHARACTERS = 64 << 10;
+
+  /** The middle of a text is dropped in steps of this length. */
+  private static final int SLACK_CHARACTERS = 1 << 20;
 
   private final Connection connection;
   private final JsonNode message;
   private final StringBuilder unsent = new StringBuilder();
   private long sentBytes;
   private boolean isClosed;
+  private boolean isRefused;
 
   /** Null while nothing is to be sent. */
   private Future<?> sender;
@@ -35,14 +45,14 @@ final class OutputWriter {
     if (isClosed) {
       return;
     }
-    unsent.append(text, 0, Math.min(text.length(), UNSENT_CHARACTERS - unsent.length()));
-    isClosed = unsent.length() == UNSENT_CHARACTERS;
+    unsent.append(text);
+    trim(SLACK_CHARACTERS);
     if (sender == null) {
       sender = Threads.CALLS.submit(this::sendAll);
     }
   }
 
-  /** Waits briefly for the last text, since the server takes none after the job's end. */
+  /** Waits briefly for the last text, since the server takes none after a success. */
   void finish() throws InterruptedException {
     Future<?> last = close();
     if (last == null) {
@@ -63,20 +73,61 @@ final class OutputWriter {
     return sender;
   }
 
+  /** Drops what the server would refuse, if that is more than {@code slack} characters. */
+  private synchronized void trim(int slack) {
+    int start = isRefused ? 0 : START_CHARACTERS;
+    int end = unsent.length() - TAIL_CHARACTERS;
+    if (end <= start + slack) {
+      return;
+    }
+    if (Character.isLowSurrogate(unsent.charAt(end))) {
+      end--;
+    }
+    if (isRefused) {
+      sentBytes += Json.wellFormed(unsent.substring(0, end)).getBytes(UTF_8).length;
+    }
+    unsent.delete(start, end);
+  }
+
   private Void sendAll() throws InterruptedException {
-    String path = "/leases/" + Connection.escape(message.path("receiptHandle").asText());
-    try {
-      for (String text = take(); !text.isEmpty(); text = take()) {
-        JsonNode body = Json.object().put("from", sentBytes).put("text", text);
-        Connection.repeat(
-            Connection.FOR_EVER, () -> connection.request("POST", path + "/output", body));
-        sentBytes += text.getBytes(UTF_8).length;
-        pause();
+    for (String text = take(); !text.isEmpty(); text = take()) {
+      try {
+        send(Json.object().put("from", sentBytes).put("text", text));
+      } catch (WaybillException error) {
+        warn(error);
+        sendTail(text);
+        break;
       }
-    } catch (WaybillException error) {
-      giveUp(error);
+      sentBytes += text.getBytes(UTF_8).length;
+      pause();
     }
     return null;
+  }
+
+  private void sendTail(String refused) throws InterruptedException {
+    try {
+      send(collectTail(refused));
+    } catch (WaybillException error) {
+      Log.LOGGER.debug("the tail of a job's output is not kept whole: {}", error.toString());
+    }
+  }
+
+  /** Waits for the job's end, and returns the body of the call with its last text. */
+  private synchronized JsonNode collectTail(String refused) throws InterruptedException {
+    unsent.insert(0, refused);
+    isRefused = true;
+    while (!isClosed) {
+      wait();
+    }
+    trim(0);
+    String text = Json.wellFormed(unsent.toString());
+    return Json.object().put("from", sentBytes).put("text", text).put("tail", true);
+  }
+
+  private void send(JsonNode body) throws InterruptedException {
+    String path = "/leases/" + Connection.escape(message.path("receiptHandle").asText());
+    Connection.repeat(
+        Connection.FOR_EVER, () -> connection.request("POST", path + "/output", body));
   }
 
   private synchronized String take() {
@@ -101,6 +152,10 @@ final class OutputWriter {
   private synchronized void giveUp(Exception cause) {
     isClosed = true;
     unsent.setLength(0);
+    warn(cause);
+  }
+
+  private void warn(Exception cause) {
     String id = message.path("messageId").asText();
     Log.LOGGER.warn("some output of job {} is not kept: {}", id, cause.toString());
   }
