@@ -12,7 +12,7 @@ use crate::endpoint::{Endpoint, EndpointOption};
 use crate::failure::Failure;
 use crate::monitor::{
     Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
-    count_text, nearest_text, pace,
+    count_text, in_queue_commands, nearest_text, pace,
 };
 use crate::output::{self, Format};
 use crate::terminal::{self, Keys, Size};
@@ -261,7 +261,11 @@ fn reason_lines(snapshot: &Snapshot) -> Vec<String> {
         let Some(backlog) = snapshot.backlogs.get(group) else { continue };
         for jobs in backlog.waiting().reasons() {
             if jobs.reason.alarm().is_none() {
-                lines.push(format!("In {}, {}", printable(group), count_text(jobs, group)));
+                let mut text = count_text(jobs, group);
+                if snapshot.job_queues.contains(group) {
+                    text = in_queue_commands(text);
+                }
+                lines.push(format!("In {}, {text}", printable(group)));
             }
         }
     }

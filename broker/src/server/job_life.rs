@@ -10,7 +10,7 @@ use waybill_protocol::internal::jobs::{
 };
 use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::job::{
-    JobList, JobName, JobState, Report, ReportAnswer, WAIT_MS_MAX, WITH_MESSAGE,
+    JobList, JobName, JobState, Report, ReportAnswer, WAIT_MS_MAX, WITH_MESSAGE, WITH_TENANT,
 };
 use waybill_protocol::remoting::Command;
 
@@ -142,7 +142,11 @@ pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> H
         with_message: command.ext.get(WITH_MESSAGE) == Some("true"),
     };
     let _memory = charge_wait(query.topic, query.wait)?;
-    let job = broker.core().inspect.job_status(&query, broker, &peer.closed).await?;
+    let core = broker.core();
+    let mut job = core.inspect.job_status(&query, broker, &peer.closed).await?;
+    if command.ext.get(WITH_TENANT) == Some("true") {
+        job.tenant = core.inspect.tenant_of(query.group, &job.status).await?;
+    }
     encode(query.topic, &job, payload_bytes(&job)).await
 }
 

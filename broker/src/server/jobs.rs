@@ -8,7 +8,7 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 use waybill_protocol::topic::perm;
 
-use super::admin::redrive::redrive_jobs;
+use super::admin::redrive::{dismiss_jobs, redrive_jobs};
 use super::joins::with_children;
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
@@ -73,6 +73,7 @@ pub(super) async fn change_selected(broker: &Broker, command: &Command) -> Handl
             }
             selected
         }
+        JobAction::Dismiss => dismiss_jobs(broker, (group, topic), filter).await?,
         JobAction::Redrive => {
             let page = redrive_jobs(broker, (group, topic), filter).await?;
             return Ok(ok().with_json(&page));

@@ -10,7 +10,7 @@ use waybill_protocol::internal::jobs::{
 };
 use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::job::{
-    JobName, JobOutcome, JobRecord, JobStatus, WITH_MESSAGE, status_request,
+    JobName, JobOutcome, JobRecord, JobStatus, WITH_MESSAGE, WITH_TENANT, status_request,
 };
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -31,6 +31,8 @@ pub(crate) struct JobQuery<'a> {
     pub(crate) topic: &'a str,
     pub(crate) name: JobName<'a>,
     pub(crate) with_message: bool,
+    /// The tenant is a property of the message, so the caller must be allowed to read the topic.
+    pub(crate) with_tenant: bool,
     /// Whether the caller waits for the job's end.
     pub(crate) is_wait: bool,
     /// The outline of the status that the caller has. Any other ends a wait too.
@@ -190,7 +192,7 @@ impl MessageService {
     pub(crate) async fn job_at(
         &self,
         broker: &str,
-        JobQuery { group, topic, name, with_message, is_wait, seen }: JobQuery<'_>,
+        JobQuery { group, topic, name, with_message, with_tenant, is_wait, seen }: JobQuery<'_>,
         wait: Duration,
     ) -> Result<JobAnswer, BackendError> {
         let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
@@ -203,6 +205,9 @@ impl MessageService {
         }
         if with_message {
             request.ext.set(WITH_MESSAGE, "true");
+        }
+        if with_tenant {
+            request.ext.set(WITH_TENANT, "true");
         }
         let answer = self.call(broker, topic, request, self.request_timeout() + wait).await;
         let answer =

@@ -146,6 +146,7 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
         return Err(Failure::invalid("a redrive takes no sql; select the jobs by other fields"));
     }
     let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some())
+        || wanted.no_tenant == Some(true)
         || wanted.since.is_some()
         || wanted.until.is_some();
     if has_condition == wanted.all.unwrap_or(false) {
@@ -197,7 +198,10 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
             return Err(Failure::invalid(advice));
         }
     }
-    let JobChange { id, key, tag, tenant, error, cause, sql, .. } = wanted.clone();
+    let JobChange { id, key, tag, mut tenant, error, cause, sql, .. } = wanted.clone();
+    if wanted.no_tenant == Some(true) && tenant.replace(String::new()).is_some() {
+        return Err(Failure::invalid("tenant and noTenant exclude each other"));
+    }
     let time_ms = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let dry_run = wanted.dry_run.unwrap_or(false);
     let selection =

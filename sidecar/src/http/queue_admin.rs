@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use waybill_admin::queues::{BrokerView, Change, Edit, QueueError};
 use waybill_protocol::blocked::Backlog;
-use waybill_protocol::internal::job_queue::Intent;
+use waybill_protocol::internal::job_queue::{Intent, check_held_name};
 
 use super::audit;
 use super::body::parse;
@@ -53,6 +53,7 @@ pub(super) async fn answer(call: &Call<'_>, kind: QueueCall) -> Reply {
         },
         QueueCall::Pause => {
             let QueuePause { tenant } = parse(&call.body)?;
+            tenant.as_deref().map_or(Ok(()), check_held_name).map_err(Failure::invalid)?;
             change(call, &tenant.map_or(Change::Pause, Change::Hold)).await
         }
         QueueCall::Resume => {

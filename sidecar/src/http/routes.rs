@@ -104,6 +104,7 @@ impl Operation {
                 ("key", Text),
                 ("tag", Text),
                 ("tenant", Text),
+                ("noTenant", ValueType::Boolean),
                 ("error", Text),
                 ("cause", Text),
                 ("since", Number),
@@ -117,6 +118,7 @@ impl Operation {
                 ("key", Text),
                 ("tag", Text),
                 ("tenant", Text),
+                ("noTenant", ValueType::Boolean),
                 ("error", Text),
                 ("cause", Text),
                 ("since", Number),
@@ -317,6 +319,12 @@ pub(super) const ROUTES: &[Route] = &[
         operation: Operation::Change(JobAction::Redrive),
         path: "/v1/topics/{topic}/groups/{group}/redrive",
         summary: "Run failed or expired jobs again",
+    },
+    Route {
+        name: "dismissJobs",
+        operation: Operation::Change(JobAction::Dismiss),
+        path: "/v1/topics/{topic}/groups/{group}/dismiss",
+        summary: "Give up failed or expired jobs",
     },
     Route {
         name: "cancelJobs",

@@ -80,6 +80,7 @@ impl JobFollower {
             topic: &known.topic,
             name: JobName::Id(&known.message_id),
             with_message: false,
+            with_tenant: false,
             is_wait: true,
             seen: Some(&seen),
         };

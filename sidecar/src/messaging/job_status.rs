@@ -46,8 +46,13 @@ impl Messaging {
     ) -> Result<JobRecord, Problem> {
         let _call = wait.is_zero().then(|| caller.admit_call()).transpose()?;
         let _wait = (!wait.is_zero()).then(|| caller.admit_waits(1)).transpose()?;
-        let query =
-            JobQuery { with_message, is_wait: !wait.is_zero(), ..query(subscription, name)? };
+        let with_tenant = self.access.allows_reading(&caller.identity, subscription.topic);
+        let query = JobQuery {
+            with_message,
+            with_tenant,
+            is_wait: !wait.is_zero(),
+            ..query(subscription, name)?
+        };
         let on_topic = status_need(query.topic, with_message);
         self.access.authorize(&caller.identity, [on_topic])?;
         let mut status = tokio::select! {
@@ -59,6 +64,9 @@ impl Messaging {
         };
         let may_read = |topic: &str| self.access.allows_reading(&caller.identity, topic);
         let message = status.stored_message.take();
+        if !may_read(query.topic) {
+            status.tenant = None;
+        }
         status.stored_message =
             message.map(|encoded| inherited::withhold_encoded(encoded, may_read));
         if self.shows_details(caller, query.group) {
@@ -172,7 +180,7 @@ impl Messaging {
                 awaited = Some(status.message_id.clone());
             }
             let name = awaited.as_deref().map_or(query.name, JobName::Id);
-            let query = JobQuery { name, with_message: false, ..query };
+            let query = JobQuery { name, with_message: false, with_tenant: false, ..query };
             let asked = Instant::now();
             let change = async {
                 let later = match &status {
@@ -210,6 +218,7 @@ pub(super) fn query<'a>(
             topic: subscription.topic,
             name,
             with_message: false,
+            with_tenant: false,
             is_wait: false,
             seen: None,
         }),

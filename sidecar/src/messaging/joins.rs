@@ -115,6 +115,7 @@ impl Messaging {
             topic: queue,
             name,
             with_message: true,
+            with_tenant: false,
             is_wait: false,
             seen: None,
         };

@@ -30,7 +30,9 @@ fn kind_of(command: &Command) -> CommandKind {
             Queue::List(_) | Queue::Describe(_) => Other,
         },
         Command::Job(command) => match command {
-            Job::Cancel(_) | Job::Retry(_) | Job::Run(_) | Job::Redrive(_) => Action,
+            Job::Cancel(_) | Job::Retry(_) | Job::Run(_) | Job::Redrive(_) | Job::Dismiss(_) => {
+                Action
+            }
             Job::Send(_)
             | Job::Status(_)
             | Job::Output(_)

@@ -80,6 +80,13 @@ This is `waybill message redrive`, whose help has the details.
 Example:
   waybill job redrive --queue videos --tenant acme")]
     Redrive(message::RedriveArgs),
+    /// Give up failed or expired jobs
+    #[command(after_help = "\
+A dismissed job is no longer counted or listed, and cannot be redriven. It keeps its status.
+
+Example:
+  waybill job dismiss --queue videos --error 'no such file' --dry-run")]
+    Dismiss(message::DismissJobsArgs),
     /// Inside a job: send children, wait for them without a worker, and print their results
     #[command(after_help = "\
 Each line of standard input is the body of one child. They are sent once, whatever later runs pass.
@@ -101,6 +108,7 @@ impl Command {
         let same = match self {
             Self::List(args) => return args.run(format).await,
             Self::Output(args) => return args.run(format).await,
+            Self::Dismiss(args) => return Box::pin(args.run(format)).await,
             Self::Join(args) => return args.run(format).await,
             Self::Inside(command) => return command.run(format).await,
             Self::Send(args) => message::Command::Client(client::Command::Send(args)),

@@ -6,6 +6,7 @@ mod figures;
 mod history;
 mod members;
 mod neglect;
+mod queue_commands;
 mod reading;
 mod snapshot;
 mod waiting;
@@ -28,6 +29,7 @@ pub(crate) use attention::{Notice, Remedy, Severity};
 pub(crate) use cluster::{Brokers, Cluster};
 pub(crate) use figures::{Metric, Subject, compact, counted, exact, span};
 pub(crate) use members::{Member, Members, job_name};
+pub(crate) use queue_commands::in_queue_commands;
 pub(crate) use snapshot::Snapshot;
 pub(crate) use waiting::{
     count_text, failing_text, lacks_group, missing_text, nearest_text, queue_remedy_text,

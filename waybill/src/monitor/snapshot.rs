@@ -9,6 +9,7 @@ use waybill_protocol::names::DLQ_PREFIX;
 use super::attention::{self, Notice};
 use super::figures::{Figures, Metric, Subject};
 use super::members::Members;
+use super::queue_commands::in_queue_commands;
 use super::reading::{Reading, Sample, backlogs};
 
 #[derive(Debug, Serialize)]
@@ -79,7 +80,9 @@ impl Snapshot {
                 snapshot.job_queues.contains(group)
                     && notice.topic.as_ref().is_none_or(|topic| topic == group)
             });
-            if !is_of_queue {
+            if is_of_queue {
+                notice.reason = in_queue_commands(std::mem::take(&mut notice.reason));
+            } else {
                 notice.queue_texts = None;
             }
         }

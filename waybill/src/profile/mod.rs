@@ -190,6 +190,7 @@ fn works_through_endpoint(matches: &ArgMatches) -> bool {
         (noun, below.subcommand_name()),
         ("queue" | "schedule" | "top", _)
             | ("job" | "message", Some("list" | "cancel" | "retry" | "run" | "redrive"))
+            | ("job", Some("dismiss"))
     )
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::inspect::{
     GroupClient, GroupDetail, GroupPage, GroupsQuery, ResetPreview, ResetQuery, TopicDetail,
@@ -109,7 +110,11 @@ impl Inspector {
         }
         let ordered = group.config.consume_message_orderly;
         let advice = self.receive.slots_advice(&group, &clients, &members);
+        let is_queue = is_queue_group(&group.config.attributes);
+        let refusal = if is_queue { self.append.refusal_of(name) } else { None };
         let detail = GroupDetail {
+            is_at_bound: refusal.is_some_and(|refusal| refusal.is_bound()),
+            lacks_space: refusal.is_some_and(|refusal| !refusal.is_bound()),
             bypassed: self.receive.bypassed_settings(&group),
             config: None,
             fairness: None,

@@ -11,7 +11,9 @@ use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
 
 use super::Manager;
 use super::redrive::Redrive;
+use crate::core::inspect::job_filter::Conditions;
 use crate::core::settle::origin;
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -29,12 +31,17 @@ impl Manager {
     /// # Errors
     /// [`BrokerError::GroupNotFound`], or the store cannot be read or written.
     pub(crate) async fn dismiss(&self, selection: &Redrive) -> Result<DeadLetterPage, BrokerError> {
-        self.state.group(&selection.group)?;
+        let group = self.state.group(&selection.group)?;
+        let mut wanted = None;
+        if let Some((topic, filter)) = &selection.jobs {
+            self.state.topic(topic)?;
+            wanted = Some((topic.as_str(), Conditions::new(filter, &group)?));
+        }
         let mut page = DeadLetterPage { now: self.state.date(), ..DeadLetterPage::default() };
         let Some(dead) = self.state.catalog.topic(&dlq_topic(&selection.group)) else {
             return Ok(page);
         };
-        page.next = self.find_letters(selection, &dead, &mut page.letters).await?;
+        page.next = self.find_letters(selection, wanted.as_ref(), &dead, &mut page.letters).await?;
         if selection.dry_run || page.letters.is_empty() {
             return Ok(page);
         }
@@ -73,6 +80,7 @@ impl Manager {
     async fn find_letters(
         &self,
         selection: &Redrive,
+        wanted: Option<&(&str, Conditions<'_>)>,
         dead: &TopicInfo,
         letters: &mut Vec<DeadLetter>,
     ) -> Result<Option<(u32, u64)>, BrokerError> {
@@ -95,11 +103,24 @@ impl Manager {
                     (at, scanned) = (entry.offset + 1, scanned + 1);
                     let is_late =
                         selection.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if is_late || self.state.redrive_marks.has(key, entry.offset) {
+                    let is_timely =
+                        wanted.is_none_or(|(_, jobs)| jobs.matches_time(entry.store_time_ms));
+                    if is_late || !is_timely || self.state.redrive_marks.has(key, entry.offset) {
                         continue;
                     }
                     let payload = self.state.search_body(entry.position, &mut bytes).await?;
                     bytes += payload.as_ref().map_or(0, Bytes::len);
+                    if let Some((topic, conditions)) = wanted {
+                        let payload = payload.clone().unwrap_or_default();
+                        let found = Match { queue, entry: *entry, payload };
+                        let job = self.inspect.letter_status(&selection.group, &found);
+                        if !job.is_some_and(|job| {
+                            job.topic == *topic
+                                && conditions.matches_status(&job, &found.payload, properties::TAGS)
+                        }) {
+                            continue;
+                        }
+                    }
                     let letter = describe(payload, &selection.group);
                     if selection.ids.is_empty() || selection.ids.contains(&letter.message_id) {
                         let (offset, died_at) = (entry.offset, entry.store_time_ms);

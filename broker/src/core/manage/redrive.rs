@@ -47,7 +47,7 @@ pub struct Redrive {
     pub max: usize,
     /// Report the selection without moving anything.
     pub dry_run: bool,
-    /// Only the jobs of this topic that meet these conditions. A dismissal ignores it.
+    /// Only the jobs of this topic that meet these conditions.
     pub jobs: Option<(String, JobFilter)>,
 }
 

@@ -19,12 +19,12 @@ pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult
     json_body(&redrive_page(broker, &selection(command)?).await?)
 }
 
-/// Redrives one page of the selected jobs of a topic.
-pub(crate) async fn redrive_jobs(
+/// Returns the dead letters of one page of the selected jobs, and the start of that page.
+fn select_jobs(
     broker: &Broker,
     (group, topic): (&str, &str),
     filter: JobFilter,
-) -> Result<ChangedJobs, BrokerError> {
+) -> Result<(Redrive, SelectionCursor), BrokerError> {
     if filter.selection.at.is_some() {
         let reason = "a failed job is not selected by its offset; name it by its id or key";
         return Err(BrokerError::InvalidParameter(reason.into()));
@@ -44,6 +44,37 @@ pub(crate) async fn redrive_jobs(
         jobs: Some((topic.to_owned(), filter)),
         ..Redrive::default()
     };
+    Ok((selection, from))
+}
+
+/// Dismisses one page of the selected jobs of a topic.
+pub(crate) async fn dismiss_jobs(
+    broker: &Broker,
+    names: (&str, &str),
+    filter: JobFilter,
+) -> Result<SelectedJobs, BrokerError> {
+    let (selection, from) = select_jobs(broker, names, filter)?;
+    let page = broker.core().manage.dismiss(&selection).await?;
+    Ok(SelectedJobs {
+        jobs: page.letters.len() as u64,
+        examples: page
+            .letters
+            .into_iter()
+            .take(EXAMPLES_MAX)
+            .map(|letter| letter.message_id)
+            .collect(),
+        next: page.next.map(|(queue, offset)| SelectionCursor { queue, offset, ..from }),
+        ..SelectedJobs::default()
+    })
+}
+
+/// Redrives one page of the selected jobs of a topic.
+pub(crate) async fn redrive_jobs(
+    broker: &Broker,
+    names: (&str, &str),
+    filter: JobFilter,
+) -> Result<ChangedJobs, BrokerError> {
+    let (selection, from) = select_jobs(broker, names, filter)?;
     let RedriveAnswer { moved, refused, next, .. } = redrive_page(broker, &selection).await?;
     Ok(ChangedJobs {
         is_draining: false,

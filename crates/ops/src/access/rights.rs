@@ -68,7 +68,8 @@ impl From<JobAction> for Operation {
         match action {
             JobAction::Retry | JobAction::Cancel => Self::ChangeJobs,
             JobAction::Run => Self::RunJobs,
-            JobAction::Redrive => Self::Redrive,
+            // The conditions of either reveal the jobs of the topic, and their dead letters.
+            JobAction::Redrive | JobAction::Dismiss => Self::Redrive,
         }
     }
 }

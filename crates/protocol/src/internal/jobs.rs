@@ -76,6 +76,8 @@ pub enum JobAction {
     Run,
     /// Moves a dead letter back to its topic.
     Redrive,
+    /// Marks a dead letter as dealt with.
+    Dismiss,
     /// Ends an unfinished job.
     Cancel,
 }
@@ -88,6 +90,7 @@ impl JobAction {
             Self::Retry => "retry",
             Self::Run => "run",
             Self::Redrive => "redrive",
+            Self::Dismiss => "dismiss",
             Self::Cancel => "cancel",
         }
     }
@@ -95,7 +98,7 @@ impl JobAction {
     /// Reverses [`Self::word`].
     #[must_use]
     pub fn of_word(word: &str) -> Option<Self> {
-        [Self::Retry, Self::Run, Self::Redrive, Self::Cancel]
+        [Self::Retry, Self::Run, Self::Redrive, Self::Dismiss, Self::Cancel]
             .into_iter()
             .find(|it| it.word() == word)
     }
@@ -107,7 +110,7 @@ impl JobAction {
         match self {
             Self::Retry => &[Retrying],
             Self::Run => &[Scheduled],
-            Self::Redrive => &[Failed, Expired],
+            Self::Redrive | Self::Dismiss => &[Failed, Expired],
             Self::Cancel => &[Scheduled, Waiting, Running, Retrying],
         }
     }

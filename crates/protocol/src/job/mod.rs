@@ -12,6 +12,7 @@ mod token;
 pub use errors::{ERROR_BYTES_MAX, error_line, shorten_error, without_ansi};
 pub use record::{
     Attempt, AwaitedJoin, JobJoins, JobRecord, JoinOutline, SKIPPED, UNKNOWN, WITH_MESSAGE,
+    WITH_TENANT,
 };
 pub use report::{
     CHECKPOINT_BYTES_MAX, JobOutcome, PROGRESS_TEXT_BYTES_MAX, Progress, RESULT_BYTES_MAX, Report,

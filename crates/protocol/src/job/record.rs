@@ -8,6 +8,8 @@ use crate::remoting::JsonBody;
 
 /// The field of JOB_STATUS that asks for [`JobRecord::stored_message`], if `true`.
 pub const WITH_MESSAGE: &str = "withMessage";
+/// The field of JOB_STATUS that asks for [`JobRecord::tenant`], if `true`.
+pub const WITH_TENANT: &str = "withTenant";
 /// The [`JobRecord::cause`] of a `failed` job that its group has passed without any outcome.
 pub const SKIPPED: &str = "skipped";
 /// The [`JobRecord::cause`] of a `finished` job whose group keeps results, but has none for it.
@@ -92,7 +94,7 @@ pub struct JobRecord {
     /// The tag of its message. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
-    /// In a list: the value of its group's fairness key.
+    /// In a list, or on request: the value of its group's fairness key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// [`SKIPPED`] or [`UNKNOWN`], for an end of which nothing is stored.

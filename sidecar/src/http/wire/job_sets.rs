@@ -127,6 +127,9 @@ pub struct JobChange {
     /// The value of the group's fairness key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// True selects the jobs without a tenant, instead of those of one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_tenant: Option<bool>,
     /// A part of the last error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -169,7 +172,8 @@ impl From<&jobs::JobFilter> for JobChange {
             id: selection.id,
             key: selection.key,
             tag: selection.tags,
-            tenant: selection.tenant,
+            no_tenant: if selection.tenant.as_deref() == Some("") { Some(true) } else { None },
+            tenant: selection.tenant.filter(|tenant| !tenant.is_empty()),
             sql: selection.sql,
             error,
             cause,

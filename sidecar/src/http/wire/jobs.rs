@@ -35,7 +35,7 @@ pub struct Job {
     /// The tag. The libraries put the name of the function there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
-    /// In a list: the tenant.
+    /// The tenant, in a list or a single status. It needs SUB on the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// The keys.

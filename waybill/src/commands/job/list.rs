@@ -44,8 +44,10 @@ pub(crate) struct ListArgs {
     tag: Option<String>,
     /// Only the jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE")]
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
+    /// Only the jobs without a tenant
+    #[arg(long, conflicts_with = "tenant")]
+    no_tenant: bool,
     /// Only the jobs whose last error contains this text
     #[arg(long, value_name = "TEXT")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -105,7 +107,7 @@ impl ListArgs {
     fn filter(&self) -> JobFilter {
         let selection = JobSelection {
             key: self.key.clone(),
-            tenant: self.tenant.clone(),
+            tenant: if self.no_tenant { Some(String::new()) } else { self.tenant.clone() },
             tags: self.tag.clone(),
             ..JobSelection::default()
         };

@@ -4,6 +4,7 @@ mod cancel;
 pub(crate) mod client;
 mod dead_letters;
 mod describe;
+mod dismiss_jobs;
 mod lines;
 mod own_settings;
 mod peek;
@@ -24,6 +25,7 @@ mod send_lines;
 mod status;
 
 pub(crate) use self::cancel::CancelArgs;
+pub(crate) use self::dismiss_jobs::DismissJobsArgs;
 pub(crate) use self::redrive::RedriveArgs;
 pub(crate) use self::retry::RetryArgs;
 pub(crate) use self::run::RunArgs;

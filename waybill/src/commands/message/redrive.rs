@@ -14,8 +14,20 @@ use crate::{names, timestamp};
 
 /// Maximum dead letters listed individually. The rest are only counted.
 const LISTED_MAX: usize = 1_000;
-const SELECTORS: [&str; 11] =
-    ["ids", "all", "max", "key", "tag", "tenant", "error", "cause", "since", "until", "state"];
+const SELECTORS: [&str; 12] = [
+    "ids",
+    "all",
+    "max",
+    "key",
+    "tag",
+    "tenant",
+    "no_tenant",
+    "error",
+    "cause",
+    "since",
+    "until",
+    "state",
+];
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("which").args(SELECTORS).required(true).multiple(true))]

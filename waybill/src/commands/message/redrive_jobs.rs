@@ -33,6 +33,9 @@ pub(super) struct Conditions {
     /// Only the jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
+    /// Only the jobs without a tenant
+    #[arg(long, conflicts_with = "tenant")]
+    no_tenant: bool,
     /// Only the jobs whose last error contains this text
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
@@ -182,14 +185,15 @@ async fn redrive_through(
 
 /// Returns one filter for each id, or a single one without any.
 fn filters(args: &RedriveArgs) -> Vec<JobFilter> {
-    let Conditions { key, tag, tenant, error, cause, since, until, state } = &args.conditions;
+    let Conditions { key, tag, tenant, no_tenant, error, cause, since, until, state } =
+        &args.conditions;
     let mut filters = Vec::new();
     for index in 0..args.ids.len().max(1) {
         let selection = JobSelection {
             id: args.ids.get(index).cloned(),
             key: key.clone(),
             tags: tag.clone(),
-            tenant: tenant.clone(),
+            tenant: if *no_tenant { Some(String::new()) } else { tenant.clone() },
             dry_run: args.dry_run,
             ..JobSelection::default()
         };

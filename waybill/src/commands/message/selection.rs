@@ -14,7 +14,8 @@ use crate::endpoint::{self, Endpoint, Servers};
 use crate::failure::Failure;
 use crate::{names, output, timestamp};
 
-const FILTERS: [&str; 7] = ["tenant", "tags", "sql", "error", "cause", "since", "until"];
+const FILTERS: [&str; 8] =
+    ["tenant", "no_tenant", "tags", "sql", "error", "cause", "since", "until"];
 const ALONE: [&str; 4] = ["id", "key", "offset", "all"];
 
 fn selectors() -> ArgGroup {
@@ -49,6 +50,9 @@ pub(super) struct Selection {
     /// All jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
+    /// All jobs without a tenant
+    #[arg(long, conflicts_with = "tenant")]
+    no_tenant: bool,
     /// All jobs with one of these tags: 'a || b'
     #[arg(long, value_name = "EXPRESSION", value_parser = NonEmptyStringValueParser::new())]
     #[arg(visible_aliases = ["tag", "function"])]
@@ -136,7 +140,7 @@ impl Selection {
             id: self.id.clone(),
             key: self.key.clone(),
             at: self.queue.zip(self.offset),
-            tenant: self.tenant.clone(),
+            tenant: if self.no_tenant { Some(String::new()) } else { self.tenant.clone() },
             tags: self.tags.clone(),
             sql: self.sql.clone(),
             dry_run,

@@ -245,6 +245,7 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
     let fields = [
         ("note", job.record.snoozed.then(|| "the job is snoozed, and has not failed".to_owned())),
         ("tag", job.record.tag.clone()),
+        ("tenant", job.record.tenant.as_deref().map(printable)),
         ("cause", job.record.cause.clone()),
         ("reason", status.reason.as_ref().map(ToString::to_string)),
         ("remedy", remedy(&job.record, group)),

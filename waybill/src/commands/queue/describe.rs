@@ -8,8 +8,10 @@ use waybill_ops::text::printable;
 use waybill_protocol::blocked::{Backlog, ReasonCount};
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
 use waybill_protocol::internal::job_queue::{Field, PULL_WARNING};
+use waybill_protocol::internal::members::MemberState;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_sidecar::http::wire::{JobCounts, Queue};
+use waybill_store::KeyHash;
 
 use super::brokers::QueueBrokers;
 use super::show::note_difference;
@@ -17,11 +19,16 @@ use super::{NameArgs, missing, path, placement, reword, setting_rows};
 use crate::commands::group::WorkLimit;
 use crate::endpoint::{self, Endpoint};
 use crate::failure::Failure;
-use crate::monitor::{Member, Members, count_text};
+use crate::monitor::{Member, Members, count_text, in_queue_commands};
 use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
 const WORKERS_SHOWN: usize = 20;
+const AT_BOUND: &str = "the queue is full: a broker refuses sends at the bound, or the \
+    administrator's ceiling, on unfinished jobs. Let the workers catch up, cancel jobs, or raise \
+    that limit";
+const LACKS_SPACE: &str = "the queue is full: a broker refuses sends because its log is at its \
+    limit. Let the workers catch up, cancel jobs, or give the log more space";
 
 #[derive(Serialize)]
 struct Description<'a> {
@@ -44,10 +51,16 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     let mut members = Members::default();
     let mut backlogs = Vec::new();
     let mut group = None;
-    let mut warnings: &[&str] = &[];
+    let mut warnings = Vec::new();
     for BrokerView { detail, backlog } in queue.views.take().unwrap_or_default() {
-        if !detail.bypassed.is_empty() {
-            warnings = &[PULL_WARNING];
+        for (applies, warning) in [
+            (!detail.bypassed.is_empty(), PULL_WARNING),
+            (detail.is_at_bound, AT_BOUND),
+            (detail.lacks_space, LACKS_SPACE),
+        ] {
+            if applies && !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
         }
         members.add(&detail);
         backlogs.extend(backlog);
@@ -56,6 +69,10 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     let group = group.ok_or_else(|| missing(name))?;
     let backlog = Backlog::over_brokers(&backlogs);
     let reasons = backlog.topics.get(name).map(|waiting| waiting.reasons()).unwrap_or_default();
+    for (id, worker) in &mut members.by_id {
+        worker.is_draining = member_state(&backlog, id) == Some(MemberState::Draining);
+    }
+    let warnings = warnings.as_slice();
     let description = Description { queue: &queue, reasons, workers: &members.by_id, warnings };
     output::print(format, &description, |_| {
         let mut blocks = vec![counts(&queue)];
@@ -90,21 +107,6 @@ async fn through(endpoint: Endpoint<'_>, name: &str) -> Result<Found, Failure> {
     Ok((queue, endpoint::require_all(&unavailable, "the output lacks")))
 }
 
-/// Rewrites a remedy, which names the commands for a consumer group. The sentence before it stays
-/// as it was released, since scripts search for it.
-fn in_queue_commands(text: String) -> String {
-    const COMMANDS: [(&str, &str); 7] = [
-        ("`waybill group ", "`waybill queue "),
-        ("`waybill message retry`", "`waybill job retry`"),
-        ("group's `--retry-delays`", "queue's `--retry-delay`"),
-        (" --max-leases N", " --concurrency-limit N"),
-        (" --max-rate N", " --rate-limit N"),
-        (" --max-key-leases N", " --tenant-concurrency-limit N"),
-        (" --max-key-rate N", " --tenant-rate-limit N"),
-    ];
-    COMMANDS.iter().fold(text, |text, (of_group, of_queue)| text.replace(of_group, of_queue))
-}
-
 fn counts(queue: &Queue) -> String {
     let Queue { name, paused, counts, approximate, home, moving_from, held_tenants, .. } = queue;
     let JobCounts { scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired } =
@@ -125,6 +127,11 @@ fn counts(queue: &Queue) -> String {
     )
 }
 
+/// Returns a worker's state, if its sidecar has reported one.
+fn member_state(backlog: &Backlog, worker: &str) -> Option<MemberState> {
+    backlog.interests.get(&KeyHash::of(worker).0)?.state
+}
+
 fn workers(members: &Members, backlog: &Backlog) -> String {
     if members.by_id.is_empty() {
         return "no worker is connected".to_owned();
@@ -133,12 +140,17 @@ fn workers(members: &Members, backlog: &Backlog) -> String {
         let share = crate::monitor::slot_share(backlog, id);
         let state = match backlog.failing.get(id) {
             _ if !worker.is_connected => "disconnected".to_owned(),
+            _ if worker.is_draining => "draining".to_owned(),
             _ if share.stuck > 0 => {
                 format!("{} of {} slots stuck", share.stuck, worker.slots_text())
             }
             Some(jobs) => format!("failed {jobs} jobs in a row"),
             None if share.elsewhere > 0 => {
                 format!("connected, {} running in other queues", share.elsewhere)
+            }
+            // A worker that drains after a signal tells no sidecar, and merely stops asking.
+            None if member_state(backlog, id) == Some(MemberState::NotReceiving) => {
+                "connected, but asks for no job".to_owned()
             }
             None => "connected".to_owned(),
         };

@@ -36,6 +36,7 @@ pub(in crate::console) fn verb(action: JobAction) -> &'static str {
         JobAction::Retry => "Retry",
         JobAction::Run => "Run",
         JobAction::Redrive => "Redrive",
+        JobAction::Dismiss => "Dismiss",
         JobAction::Cancel => "Cancel",
     }
 }
@@ -171,6 +172,7 @@ fn effect(action: JobAction, state: JobState, is_queue: bool) -> &'static str {
             "will be due at once, also for any other group that reads the topic."
         }
         (JobAction::Redrive, _) => "will begin again with the first attempt.",
+        (JobAction::Dismiss, _) => "will no longer be listed, and cannot be redriven.",
         (JobAction::Cancel, JobState::Running) => {
             "will end. The libraries and waybill work are told to stop; RocketMQ's clients are not."
         }

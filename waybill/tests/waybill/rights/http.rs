@@ -13,8 +13,8 @@ const RECEIVE: &str = "POST /v1/topics/t/groups/g/receive";
 /// The calls that a read-only user may make, beside those with GET.
 const READS: [&str; 2] = ["getStatuses", "openQueue"];
 /// The calls that write an audit line.
-const ACTIONS: &str = "cancel cancelByKey retryJobs runJobs redriveJobs cancelJobs openQueue \
-    updateQueue putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule \
+const ACTIONS: &str = "cancel cancelByKey retryJobs runJobs redriveJobs dismissJobs cancelJobs \
+    openQueue updateQueue putSchedule deleteSchedule pauseSchedule resumeSchedule runSchedule \
     createQueue configureQueue pauseQueue resumeQueue moveQueue deleteQueue";
 
 /// Makes a call such as `GET /path`, with `name:secret`.
@@ -75,7 +75,9 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
             (json!({ "entries": [{ "receiptHandle": handle, "from": 0, "text": "x" }] }), consumers)
         }
         "listJobs" | "countJobs" => (json!({}), consumers),
-        "redriveJobs" => (json!({ "id": "none" }), "no-topic no-sub no-group no-letters"),
+        "redriveJobs" | "dismissJobs" => {
+            (json!({ "id": "none" }), "no-topic no-sub no-group no-letters")
+        }
         "retryJobs" | "cancelJobs" => (json!({ "id": "none" }), consumers),
         "runJobs" => (json!({ "id": "none" }), "no-topic no-sub no-group no-pub"),
         "recall" => (json!({ "recallHandle": handle }), senders),

@@ -196,6 +196,11 @@ impl Appender {
         self.admission.reviewed.lock().clone()
     }
 
+    /// Returns why a topic has refused sends at the last review, if it has.
+    pub(crate) fn refusal_of(&self, topic: &str) -> Option<Refusal> {
+        self.admission.reviewed.lock().iter().find(|usage| usage.topic == topic)?.refusal
+    }
+
     /// Returns the first topics that refuse sends because they fill the log.
     pub(in crate::core) fn refusing_topics(&self) -> Vec<String> {
         let reviewed = self.admission.reviewed.lock();

@@ -32,9 +32,7 @@ pub fn set_held(attributes: &mut Attributes, tenant: &str, is_held: bool) -> Res
     if !attributes.contains_key(FAIRNESS_KEY.key) {
         return Err("an ordered job queue has no tenants; pause the whole queue".to_owned());
     }
-    if !is_hold(&key, "true") {
-        return Err(format!("a tenant that is held must have 1 to {TENANT_BYTES_MAX} bytes"));
-    }
+    check_held_name(tenant)?;
     if !attributes.contains_key(&key) && held_tenants(attributes).count() >= HELD_MAX {
         return Err(format!(
             "{HELD_MAX} tenants are held, which is the limit; release one, or pause the whole queue"
@@ -42,6 +40,17 @@ pub fn set_held(attributes: &mut Attributes, tenant: &str, is_held: bool) -> Res
     }
     attributes.insert(key, "true".to_owned());
     Ok(())
+}
+
+/// Checks the name of a tenant that is to be held.
+///
+/// # Errors
+/// No queue can hold such a tenant. The text says why.
+pub fn check_held_name(tenant: &str) -> Result<(), String> {
+    if (1..=TENANT_BYTES_MAX).contains(&tenant.len()) {
+        return Ok(());
+    }
+    Err(format!("a tenant that is held must have 1 to {TENANT_BYTES_MAX} bytes"))
 }
 
 /// Returns whether an attribute is a valid hold.

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub use self::by_code::{BY_CODE, CodeError, CodeRecord, Intent, stated_by_code};
 pub(crate) use self::holds::is_hold;
-pub use self::holds::{HELD_MAX, held_tenants, set_held};
+pub use self::holds::{HELD_MAX, check_held_name, held_tenants, set_held};
 pub use self::managed::{Ceilings, check_managed_change, check_managed_definition};
 pub use self::own_settings::OwnSettings;
 pub use self::placement::{HomeChoice, IS_ONLY_BROKER, PLACEMENT_VERSION, Placement, queue_of};

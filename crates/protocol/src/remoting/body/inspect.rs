@@ -266,6 +266,12 @@ bodies! {
         /// The attributes of the group that have no effect on those of its consumers that pull.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         bypassed: Vec<String>,
+        /// Whether it is a job queue that refuses sends at its bound.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        is_at_bound: bool,
+        /// Whether it is a job queue that refuses sends for lack of space.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        lacks_space: bool,
         /// The busiest fairness keys, if the group has fair shares. A summary leaves them out.
         #[serde(skip_serializing_if = "Option::is_none")]
         fairness: Option<super::FairnessKeys>,
