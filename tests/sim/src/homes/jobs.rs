@@ -24,6 +24,8 @@ pub(super) struct Job {
     is_running: bool,
     /// Whether a worker has begun to report its success.
     is_done: bool,
+    /// The time at which a broker has first confirmed its success.
+    confirmed_ms: Option<i64>,
     /// The text that its broker has confirmed, one line for each delivery.
     lines: Vec<String>,
 }
@@ -67,8 +69,9 @@ impl Run {
     pub(super) async fn work(&self, queue: &str, number: usize) {
         let client = self.client(&format!("worker-{number}"));
         loop {
+            let asked_ms = self.sim.now();
             match client.receive_job((queue, queue), "*", LEASE_MS).await {
-                Some(job) => self.run_job(&client, &job).await,
+                Some(job) => self.run_job(&client, &job, asked_ms).await,
                 None => self.sim.sleep(100).await,
             }
         }
@@ -78,12 +81,15 @@ impl Run {
         change(self.jobs.lock().get_mut(id).expect("a job that was sent"));
     }
 
-    /// Checks a delivery, and returns its number.
-    fn begin(&self, id: &str) -> usize {
+    /// Checks a delivery, and returns its number. Its receive has begun at `asked_ms`.
+    fn begin(&self, id: &str, asked_ms: i64) -> usize {
         let jobs = self.jobs.lock();
         let job = &jobs[id];
         if let Some(earlier) = job.predecessor.as_ref().filter(|earlier| !jobs[*earlier].is_done) {
             self.violation(format!("Order: {id} has overtaken {earlier}"));
+        }
+        if job.confirmed_ms.is_some_and(|confirmed_ms| confirmed_ms < asked_ms) {
+            self.violation(format!("Once: {id} runs after its confirmed success"));
         }
         // After a fault, a lease may have ended without its worker's knowledge.
         if self.is_calm && (job.is_done || job.is_running) {
@@ -96,9 +102,9 @@ impl Run {
         job.deliveries + 1
     }
 
-    async fn run_job(&self, client: &Client, job: &ReceivedMessage) {
+    async fn run_job(&self, client: &Client, job: &ReceivedMessage, asked_ms: i64) {
         let id = &job.message_id;
-        let delivery = self.begin(id);
+        let delivery = self.begin(id, asked_ms);
         self.sim.log(&client.id, format_args!("received {id}"));
         self.edit(id, |job| {
             job.deliveries = delivery;
@@ -121,6 +127,10 @@ impl Run {
         // A library repeats an outcome, which may come too late in the end.
         for _try in 0..10 {
             if client.report_job(job, verb, body.clone()).await {
+                if !fails {
+                    let now_ms = self.sim.now();
+                    self.edit(id, |job| job.confirmed_ms = job.confirmed_ms.or(Some(now_ms)));
+                }
                 return;
             }
             self.sim.sleep(500).await;
@@ -150,18 +160,19 @@ impl Run {
             if self.insist("GET", &path, None).await["result"] != id {
                 self.violation(format!("Done: {id} has lost its result"));
             }
-            // After a fault in its transfer, a job may have run at two brokers.
-            if self.is_calm {
-                self.judge_output(&id, &path).await;
-            }
+            self.judge_output(&id, &path).await;
         }
     }
 
     async fn judge_output(&self, id: &str, path: &str) {
         let page = self.insist("GET", &format!("{path}/output"), None).await;
         let parts = page["parts"].as_array().into_iter().flatten();
-        let found = Vec::from_iter(parts.filter_map(|part| part["text"].as_str()));
+        let mut found = Vec::from_iter(parts.filter_map(|part| part["text"].as_str()));
         let written = self.jobs.lock()[id].lines.clone();
+        // A fault may have swallowed the response to a write.
+        if !self.is_calm {
+            found.retain(|text| written.iter().any(|line| line == text));
+        }
         if found != written {
             self.violation(format!("Output: {id} has written {written:?}, and reads as {found:?}"));
         }
