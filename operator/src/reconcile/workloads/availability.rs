@@ -1,5 +1,7 @@
 //! Decides whether a pool has workers, and otherwise why not; pure.
 
+use std::collections::BTreeMap;
+
 use super::plan::Stage;
 use super::pods::ObservedWorkload;
 use super::residents::Residents;
@@ -13,6 +15,8 @@ pub(super) struct Availability {
     since: Option<(i64, String)>,
     /// The cause, once waiting is unlikely to help. A container that crashes also runs at times.
     failure: Option<String>,
+    /// The time since which the pool's workers have left each of its queues alone, by resource.
+    unserved_since_ms: BTreeMap<String, i64>,
 }
 
 impl Availability {
@@ -26,7 +30,42 @@ impl Availability {
         Self {
             since: failed.map(|_| (now_ms, workload.template.hash.clone())),
             failure: failed.map(|status| status.message.clone()),
+            unserved_since_ms: BTreeMap::new(),
         }
+    }
+
+    /// Takes note of the `queues` that have waiting jobs and no client.
+    ///
+    /// A busy worker may ask for a queue's jobs later, so only an idle one starts the time.
+    pub(super) fn record_unserved(
+        &mut self,
+        queues: Vec<String>,
+        workload: &ObservedWorkload,
+        residents: &Residents,
+        now_ms: i64,
+    ) {
+        let before = std::mem::take(&mut self.unserved_since_ms);
+        let loads = workload.staying_pods().map(|pod| residents.load(pod));
+        let fewest_jobs = loads.filter(|load| load.is_connected).map(|load| load.jobs).min();
+        let Some(fewest_jobs) = fewest_jobs else { return };
+        for queue in queues {
+            if let Some(since_ms) = before.get(&queue) {
+                self.unserved_since_ms.insert(queue, *since_ms);
+            } else if fewest_jobs == 0 {
+                self.unserved_since_ms.insert(queue, now_ms);
+            }
+        }
+    }
+
+    /// Returns a message if the pool has workers, but has long had none for this queue.
+    pub(super) fn unserved(&self, queue: &str, now_ms: i64) -> Option<String> {
+        if now_ms - self.unserved_since_ms.get(queue)? < PATIENCE_MS {
+            return None;
+        }
+        Some(format!(
+            "jobs wait, but the Deployment's workers serve only its other queues: add {queue} to \
+             the worker's code or command, or correct spec.workers.name"
+        ))
     }
 
     /// Returns the reason and the message of the condition.
@@ -39,16 +78,16 @@ impl Availability {
     ) -> (Reason, String) {
         let mut staying = workload.workers.iter().filter(|pod| !pod.is_terminating());
         if residents.has_connected_stray || staying.any(|pod| residents.load(pod).is_connected) {
-            *self = Self::default();
+            (self.since, self.failure) = (None, None);
             return (Reason::WorkersConnected, "workers are connected".to_owned());
         }
         if workload.scale.replicas == 0 {
-            *self = Self::default();
+            (self.since, self.failure) = (None, None);
             return (Reason::ScaledToZero, "the Deployment has no replicas".to_owned());
         }
         let template = &workload.template.hash;
         if self.since.as_ref().is_none_or(|(_, last)| last != template) {
-            *self = Self { since: Some((now_ms, template.clone())), failure: None };
+            (self.since, self.failure) = (Some((now_ms, template.clone())), None);
         }
         let waited_ms = self.since.as_ref().map_or(0, |(since_ms, _)| now_ms - since_ms);
         let (reason, message) = match symptoms::unschedulable_pod(workload, now_ms) {

@@ -284,8 +284,8 @@ pub(super) fn lingering_pod(
         let message = format!(
             "the pod {} is deleted and has no job, but its container {container} still runs: \
              unless its node is down, make the application exit on SIGTERM, which the first \
-             process of a container ignores by default; if it does, see in the log of {SIDECAR} \
-             whether a broker is unreachable",
+             process of a container ignores by default; if it does, see in the pod's logs \
+             whether a broker is unreachable or rejects its keys",
             pod.name
         );
         let is_idle = last_jobs.0.get(&pod.name).copied().is_none_or(is_overdue);

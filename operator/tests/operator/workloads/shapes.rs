@@ -29,6 +29,15 @@ impl Farm {
         assert_eq!(self.call(0, request::POP_MESSAGE, &fields).await, response::SUCCESS);
     }
 
+    /// Makes the pod a member of the queue's group, with one receive.
+    async fn ask_for_job(&self, queue: &str, pod: &str) {
+        let fields = format!(
+            "consumerGroup={queue} topic={queue} queueId=-1 maxMsgNums=1 invisibleTime=600000 \
+             pollTime=0 bornTime=0 initMode=0 clientId={pod}@1@0"
+        );
+        self.call(0, request::POP_MESSAGE, &fields).await;
+    }
+
     /// Passes a new pod of the Deployment through the webhook, and runs it as `w-0`.
     async fn admit_pod(&self) -> Value {
         let mut pod = labelled("mails");
@@ -72,6 +81,29 @@ async fn pods_get_the_grace_period_of_the_longest_queue_and_are_replaced_only_wh
     farm.put_queue("videos", json!({ "jobTimeout": "7h", "workers": workers })).await;
     farm.pass_idle_time().await;
     assert_eq!(farm.rollouts(), 1);
+}
+
+#[tokio::test]
+async fn a_queue_that_the_workers_of_its_pool_do_not_serve_has_no_workers_available() {
+    let mut farm = Farm::new("default", 1).await;
+    farm.rig.api.delete(GROUPS, "billing");
+    farm.edit_template("metadata", json!({ "labels": { "waybill.dev/queue": "mails" } }));
+    for queue in ["mails", "videos"] {
+        farm.put_queue(queue, json!({ "workers": { "name": "workers" } })).await;
+    }
+    farm.brokers[0].send("videos").await;
+    farm.rig.count_groups().await;
+    for (served, is_available) in [("mails", false), ("videos", true)] {
+        farm.ask_for_job(served, "w-0").await;
+        farm.pass_idle_time().await;
+        farm.pass_idle_time().await;
+        for (queue, is_available) in [("mails", true), ("videos", is_available)] {
+            let status = farm.settle_queue(queue).await;
+            let text = status.to_string();
+            assert_eq!(text.contains("WorkersConnected"), is_available, "{queue}: {text}");
+            assert_eq!(text.contains("QueueNotServed"), !is_available, "{queue}: {text}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use super::super::plan::{Stage, Worker};
 use super::super::releases::Releases;
 use super::super::{Round, WorkloadKey, report_pool, rollouts, symptoms};
 use super::{PATIENCE_MS, Tracker};
-use crate::api::{GroupWarning, PoolStatus};
+use crate::api::{GroupWarning, PoolStatus, Reason};
 use crate::reconcile::{BrokerResource, group_warnings};
 
 impl Tracker {
@@ -34,8 +34,14 @@ impl Tracker {
         let pool = self.pool_status(key, round.now_ms());
         let mut is_written = true;
         for group in &self.groups {
-            let own = if group.is_pool() { pool.as_ref() } else { None };
-            is_written &= report_pool(group, own, round.kind).await;
+            let mut own = if group.is_pool() { pool.clone() } else { None };
+            if let Some(own) = &mut own
+                && own.reason == Reason::WorkersConnected
+                && let Some(message) = self.availability.unserved(&group.name_any(), round.now_ms())
+            {
+                (own.reason, own.message) = (Reason::WorkersStarting, message);
+            }
+            is_written &= report_pool(group, own.as_ref(), round.kind).await;
         }
         is_written
     }
@@ -67,12 +73,34 @@ impl Tracker {
         self.failing_since_ms.is_some_and(|since| now_ms - since >= PATIENCE_MS)
     }
 
+    /// Notes the job queues of a shared pool whose jobs wait without any client.
+    async fn record_unserved(&mut self, round: &Round<'_>) {
+        let mut queues = Vec::new();
+        for group in &self.groups {
+            let has_waiting_jobs = group.status.as_ref().is_some_and(|seen| seen.waiting > Some(0));
+            if self.groups.len() > 1
+                && group.spec.job_queue
+                && has_waiting_jobs
+                && let Some(survey) = round.survey(group)
+            {
+                let views = survey.views(group, self.decides_replicas(), round.kind).await;
+                if views.details.iter().all(|detail| detail.clients.is_empty()) {
+                    queues.push(group.name_any());
+                }
+            }
+        }
+        if let Some(observed) = &self.observed {
+            self.availability.record_unserved(queues, observed, &self.residents, round.now_ms());
+        }
+    }
+
     /// Rolls out outdated pods, and returns the warnings about those that do not start or end.
     pub(super) async fn examine_pods(
         &mut self,
         key: &WorkloadKey,
         round: &Round<'_>,
     ) -> Vec<GroupWarning> {
+        self.record_unserved(round).await;
         let (Some(observed), context) = (&self.observed, &round.kind.context) else {
             return Vec::new();
         };
@@ -159,6 +187,9 @@ impl Tracker {
                     }
                     _ => continue,
                 };
+            if let Some(message) = self.availability.unserved(&group.name_any(), now_ms) {
+                warnings.push(GroupWarning::new("QueueNotServed", message));
+            }
             warnings.extend_from_slice(more);
             self.checked_ms = now_ms;
             group_warnings::report(group, &warnings, round.kind).await;
