@@ -272,6 +272,14 @@ def test_queues_share_the_slots(site, server):
     assert get(first) == get(second) == [1] * 4 and len(site.notes("begin")) == 8
 
 
+def test_an_ack_brings_the_next_task(site, server):
+    results = [add.delay(number, 1) for number in range(12)]
+    site.worker()
+    assert [get(result) for result in results] == list(range(1, 13))
+    carried = 'waybill_sidecar_broker_requests_total{request="REPORT_AND_POP",outcome="Ok"}'
+    assert server.nodes[-1].metric(carried) > 0
+
+
 @pytest.mark.parametrize("pings", [10, soak(1000)])
 def test_pings_and_rpc_results_leave_nothing(place, server, pings):
     def resources():
