@@ -87,12 +87,6 @@ final class Session {
     return receive(max, Connection.POLL_MS, Call.randomId());
   }
 
-  /** Returns the same receive as a part of an ack. */
-  ObjectNode next(int max, String attemptId) {
-    ObjectNode next = body().put("session", name).put("max", max).put("attemptId", attemptId);
-    return isSingle() ? next.put("queue", queues.get(0).name) : next;
-  }
-
   JsonNode receive(int max, long waitMs, String attemptId) throws InterruptedException {
     ObjectNode body = body().put("max", max).put("waitMs", waitMs).put("attemptId", attemptId);
     if (isSingle()) {
@@ -102,6 +96,12 @@ final class Session {
     return Connection.repeat(
             Connection.FOR_EVER, () -> RemoteQueue.request(queues, "POST", path, body))
         .path("messages");
+  }
+
+  /** Returns the same receive as a part of an ack. */
+  ObjectNode next(int max, String attemptId) {
+    ObjectNode next = body().put("session", name).put("max", max).put("attemptId", attemptId);
+    return isSingle() ? next.put("queue", queues.get(0).name) : next;
   }
 
   /** Releases the unfinished jobs, without using their attempts. */

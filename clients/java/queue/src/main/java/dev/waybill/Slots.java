@@ -159,7 +159,8 @@ final class Slots {
 
   /** Each slot may ask for its next job while one outcome is in flight. */
   private int free() {
-    return concurrency - jobs.size() - kept.size() - reserved - Math.max(0, unsettled - concurrency);
+    int taken = jobs.size() + kept.size() + reserved;
+    return concurrency - taken - Math.max(0, unsettled - concurrency);
   }
 
   private void onChange() {
