@@ -23,6 +23,7 @@ use super::plan::{Holder, Policy, Sample, Worker, plan};
 use super::pods::{self, ObservedWorkload};
 use super::releases::Releases;
 use super::residents::Residents;
+use super::rollouts::Replacements;
 use super::scaling::{Facts, Scaling};
 use super::symptoms::{Absences, LastJobs, Overrides};
 use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, spend};
@@ -90,6 +91,7 @@ pub(super) struct Tracker {
     /// Absent until a Deployment has been read.
     releases: Option<Releases>,
     availability: Availability,
+    replacements: Replacements,
     /// A pod that has worked for a job queue outside `groups`, and that queue.
     other_queue: Option<(String, String)>,
     /// Whether a ScaledObject scales the workload, and its bounds if it follows `scaling`.
@@ -257,6 +259,7 @@ impl Tracker {
             let facts = self.facts(key, &sample, round);
             let mut more = facts.map(|facts| facts.warnings(&round.nodes)).unwrap_or_default();
             more.extend(refusal.clone().map(|refusal| GroupWarning::new("DrainRefused", refusal)));
+            more.extend(self.replace_unready_pods(key, round).await);
             more.extend(self.examine_pods(key, round).await);
             more.extend(self.give_keys_to_keda(key, round).await);
             self.check(key, round, &more, now_ms).await;
@@ -288,6 +291,27 @@ impl Tracker {
             && self.own_busy.is_empty()
             && self.checked_ms >= self.observed_ms
             && self.scaling.knows_scalers;
+    }
+
+    /// Replaces the unready pods with older settings, and returns a warning if that fails.
+    async fn replace_unready_pods(
+        &mut self,
+        key: &WorkloadKey,
+        round: &Round<'_>,
+    ) -> Option<GroupWarning> {
+        if self.is_paused() {
+            return None;
+        }
+        let observed = self.observed.as_ref()?;
+        let context = &round.kind.context;
+        let deletion =
+            self.replacements.delete_unready(key, &self.groups, observed, &self.residents, context);
+        match deletion.await {
+            Ok(true) => self.due_ms = 0,
+            Ok(false) => {}
+            Err(problem) => return Some(GroupWarning::new("WorkersOutdated", problem)),
+        }
+        None
     }
 
     /// Returns the nodes that this workload leaves, even if it has no pod there.

@@ -6,6 +6,7 @@ mod keda;
 mod marks;
 mod releases;
 mod rest;
+mod revisions;
 mod scaling;
 mod shapes;
 mod warnings;
