@@ -13,6 +13,10 @@ use crate::hash;
 pub(crate) const SETTINGS_HASH: &str = "waybill.dev/queue-settings";
 /// The pod annotation with the [`timeouts_hash`] from which the pod has its grace period.
 pub(crate) const TIMEOUTS_HASH: &str = "waybill.dev/other-timeouts";
+/// The pod annotation that decides whether the pod is ready only once its worker has connected.
+pub(crate) const WAIT_FOR_WORKER: &str = "waybill.dev/wait-for-worker";
+/// The annotation of a team's group with the uid of the User that has replaced its first one.
+pub(crate) const KEYS_REVISION: &str = "waybill.dev/keys-revision";
 /// The label that the groups of all JobQueues with one Deployment share.
 pub(crate) const WORKERS_LABEL: &str = "waybill.dev/workers";
 /// The length to which Kubernetes shortens the name of a ReplicaSet.
@@ -69,7 +73,9 @@ pub(crate) fn handler_settings(group: &ConsumerGroup) -> Settings {
 pub(crate) fn settings_hash(group: &ConsumerGroup) -> String {
     let user = group.spec.workload.as_ref().and_then(|it| Some(&it.user_ref.as_ref()?.name));
     let settings = [source_settings(group), handler_settings(group)];
-    hash::of(&json!([settings, concurrency(group), group.job_timeout_ms(), user]).to_string())
+    let all = json!([settings, concurrency(group), group.job_timeout_ms(), user]);
+    let keys = group.annotations().get(KEYS_REVISION).map_or("", String::as_str);
+    hash::of(&format!("{all}{keys}"))
 }
 
 /// Returns the value of [`WORKERS_LABEL`]. The Deployment's name could be too long for a label.

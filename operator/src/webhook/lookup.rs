@@ -5,7 +5,9 @@ use kube::core::DeserializeGuard;
 use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 
-use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
+use crate::api::{
+    ConditionStatus, ConditionType, ConsumerGroup, HasConditions, JobQueue, Proxy, QUEUE_LABEL,
+};
 use crate::manifests::INJECT;
 use crate::manifests::queue_pods::WORKERS_LABEL;
 use crate::manifests::worker::SECRET;
@@ -29,6 +31,11 @@ impl Lookup<'_> {
         let groups: Api<ConsumerGroup> = Api::namespaced(self.client.clone(), self.home);
         let found = groups.get_opt(name).await;
         let found = found.map_err(|error| format!("the group {name} cannot be read: {error}"))?;
+        if found.is_none()
+            && let Some(problem) = self.queue_problem(name).await
+        {
+            return Err(format!("the JobQueue {name} is not ready: {problem}"));
+        }
         found.ok_or_else(|| {
             format!(
                 "there is no JobQueue or ConsumerGroup {name} in the namespace {} yet: create it, \
@@ -36,6 +43,19 @@ impl Lookup<'_> {
                 self.home
             )
         })
+    }
+
+    /// Returns why a JobQueue is not ready. A pod learns that only in its own namespace.
+    async fn queue_problem(&self, name: &str) -> Option<String> {
+        if self.home != self.namespace {
+            return None;
+        }
+        let queues: Api<JobQueue> = Api::namespaced(self.client.clone(), self.home);
+        let queue = queues.get_opt(name).await.ok()??;
+        let ready = queue.conditions().iter().find(|condition| {
+            condition.kind == ConditionType::Ready && condition.status == ConditionStatus::False
+        });
+        ready.map(|condition| condition.message.clone())
     }
 
     /// Returns the groups of the other JobQueues that name the same Deployment.

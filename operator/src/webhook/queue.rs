@@ -7,12 +7,9 @@ use super::json::{entry, items_mut, set_default};
 use crate::api::{ConsumerGroup, Proxy};
 use crate::manifests::INJECT;
 use crate::manifests::injectable::{CONCURRENCY, items};
-use crate::manifests::queue_pods::{self, SETTINGS_HASH, TIMEOUTS_HASH};
+use crate::manifests::queue_pods::{self, SETTINGS_HASH, TIMEOUTS_HASH, WAIT_FOR_WORKER};
 use crate::manifests::worker::{GRACE_SECONDS, GROUP, PREFIX, asks_for_worker};
 use crate::reconcile::{BrokerResource, job_timeout_ms};
-
-/// The pod annotation that decides whether the pod is ready only once its worker has connected.
-pub(super) const WAIT_FOR_WORKER: &str = "waybill.dev/wait-for-worker";
 
 /// Returns whether the pod belongs to the Deployment that the group names.
 pub(super) fn is_replica(pod: &Value, namespace: &str, group: &ConsumerGroup) -> bool {

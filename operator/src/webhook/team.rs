@@ -7,8 +7,9 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::json::entry;
-use super::queue::{WAIT_FOR_WORKER, waits_for_worker};
+use super::queue::waits_for_worker;
 use crate::api::{ConsumerGroup, Proxy};
+use crate::manifests::queue_pods::WAIT_FOR_WORKER;
 use crate::manifests::teams::{NAMESPACE, SHARED_PROXY};
 use crate::manifests::{INJECT, Ports};
 use crate::names::proxy_endpoint;

@@ -1,10 +1,13 @@
 //! Admits a team's JobQueue, and puts the team's own keys beside it.
 
 use k8s_openapi::api::core::v1::Secret;
+use kube::api::Patch;
 use kube::{Api, ResourceExt};
+use serde_json::json;
 
 use super::{Host, host};
-use crate::api::{JobQueue, Reason, User};
+use crate::api::{ConsumerGroup, JobQueue, Reason, User, patching};
+use crate::manifests::queue_pods::KEYS_REVISION;
 use crate::manifests::teams::{secret, secret_name, user_name};
 use crate::reconcile::objects::{self, ApplyError};
 use crate::reconcile::ownership::{Ownership, ownership};
@@ -42,7 +45,10 @@ pub(crate) async fn provide(
     };
     let wanted = secret(queue, &proxy, &user, &keys.secret_key);
     match objects::apply(&context.client, &wanted).await {
-        Ok(_written) => Ok(None),
+        Ok(_written) => {
+            outdate_pods(queue, &user, context).await?;
+            Ok(None)
+        }
         Err(ApplyError::Conflict(message)) => problem(Reason::ObjectConflict, message),
         Err(ApplyError::Refused(message)) => problem(Reason::ObjectRefused, message),
         Err(ApplyError::Api(error)) => Err(error),
@@ -69,6 +75,30 @@ pub(crate) async fn restore(
     {
         // The JobQueue's own reconciliation reports any problem.
         provide(&queue, context).await?;
+    }
+    Ok(())
+}
+
+/// Has the workers rolled out if the team was admitted again, since they still use the revoked key.
+///
+/// A group is created only once its team has a User, so a younger User has replaced that one. The
+/// Secret must have the new key by now, or the new pods would get the old one again.
+async fn outdate_pods(queue: &JobQueue, user: &User, context: &Context) -> Result<(), ApiError> {
+    if user.creation_timestamp() <= queue.creation_timestamp() {
+        return Ok(());
+    }
+    let name = queue.name_any();
+    let groups: Api<ConsumerGroup> =
+        Api::namespaced(context.client.clone(), &queue.namespace().unwrap_or_default());
+    let group = groups.get_opt(&name).await.map_err(while_doing("read an object"))?;
+    if let Some(group) = group
+        && ownership(&group, queue) == Ownership::Current
+        && user.creation_timestamp() > group.creation_timestamp()
+        && group.annotations().get(KEYS_REVISION) != user.metadata.uid.as_ref()
+    {
+        let annotations = json!({ KEYS_REVISION: user.metadata.uid });
+        let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+        groups.patch(&name, &patching(), &patch).await.map_err(while_doing("note new keys"))?;
     }
     Ok(())
 }

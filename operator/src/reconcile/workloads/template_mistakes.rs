@@ -7,6 +7,7 @@ use super::WorkloadKey;
 use super::mistakes::Setup;
 use crate::api::{GroupWarning, QUEUE_LABEL};
 use crate::manifests::injectable::items;
+use crate::manifests::queue_pods::WAIT_FOR_WORKER;
 use crate::manifests::worker::PREFIX;
 use crate::manifests::{INJECT_NAMESPACE, queue_pods};
 use crate::reconcile::BrokerResource;
@@ -83,6 +84,10 @@ impl Setup<'_> {
             && spec.results != Some(true)
         {
             format!("{PREFIX}result, so they begin no job until spec.results is true")
+        } else if template["metadata"]["labels"][WAIT_FOR_WORKER].is_string()
+            && template["metadata"]["annotations"][WAIT_FOR_WORKER].is_null()
+        {
+            format!("{WAIT_FOR_WORKER} as a label, which has no effect; make it an annotation")
         } else {
             return None;
         };

@@ -16,6 +16,7 @@ use waybill_operator::reconcile::{
 };
 
 use crate::injection::Webhook;
+use crate::injection::queue::labelled;
 use crate::proxy_rig::{PROXIES, ProxyRig};
 use crate::rig::{GROUPS, Rig, TOPICS, TestBroker, resource};
 
@@ -276,4 +277,68 @@ async fn the_key_of_a_user_that_only_has_the_name_is_not_handed_out() {
     assert_eq!(platform.declare("green", json!({})).await.0, Reason::CredentialsMissing);
     assert!(platform.readable("green").is_empty());
     platform.assert_applied("red", json!({})).await;
+}
+
+#[tokio::test]
+async fn a_pod_is_rejected_with_the_problem_of_its_job_queue() {
+    let platform = Platform::new().await;
+    platform.declare("green", json!({})).await;
+    let mut pod = labelled(QUEUE);
+    platform.webhook.assert_rejects("green", &pod, "add green to spec.teamNamespaces").await;
+    pod["metadata"]["labels"]["waybill.dev/inject-namespace"] = json!("green");
+    platform.webhook.assert_rejects("red", &pod, "there is no JobQueue").await;
+}
+
+#[tokio::test]
+async fn only_the_workers_of_a_team_that_is_admitted_again_are_rolled_out() {
+    let (platform, _broker) = Platform::with_broker().await;
+    let labels = json!({ "waybill.dev/queue": QUEUE });
+    let spec = json!({ "workers": { "concurrency": 2 } });
+    let mut pods = Vec::new();
+    for team in ["red", "blue"] {
+        platform.rig().api.put(&json!({
+            "apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": { "name": QUEUE, "namespace": team },
+            "spec": {
+                "selector": { "matchLabels": labels },
+                "template": { "metadata": { "labels": labels } },
+            },
+        }));
+        platform.assert_applied(team, spec.clone()).await;
+        let (mut pod, _) = platform.webhook.ask(team, &labelled(QUEUE)).await;
+        let owner = json!({
+            "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "videos-7c9d", "uid": "7c9d",
+        });
+        let annotations = pod["metadata"]["annotations"].take();
+        let metadata = json!({
+            "name": "videos-7c9d-x7k2p", "namespace": team, "labels": labels,
+            "annotations": annotations, "ownerReferences": [owner],
+        });
+        pods.push(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {} }));
+    }
+    platform.admit(&["blue"]).await;
+    // Kubernetes deletes this Secret with its User.
+    platform.rig().api.delete("secrets", "main.red-credentials");
+    platform.admit(&["red", "blue"]).await;
+    // The rig would have taken these pods for brokers.
+    for pod in &pods {
+        platform.rig().api.put(pod);
+    }
+    for team in ["red", "blue"] {
+        platform.assert_applied(team, spec.clone()).await;
+    }
+    let mut workloads = Workloads::default();
+    for _round in 0..8 {
+        workloads.round(&platform.rig().kind()).await;
+        tokio::task::yield_now().await;
+    }
+    let is_rolled_out = |team: &str| {
+        platform.get::<Value>(team, "deployments").unwrap().to_string().contains("queue-revision")
+    };
+    assert_eq!(["red", "blue"].map(is_rolled_out), [true, false]);
+
+    let before = platform.rig().api.writes();
+    platform.assert_applied("red", spec).await;
+    let mut writes = platform.rig().api.writes().into_iter().skip(before.len());
+    assert!(writes.all(|write| !write.ends_with("consumergroups/videos")));
 }

@@ -27,6 +27,7 @@ async fn a_template_that_disagrees_with_its_group_is_named() {
     });
     for (kind, name, value) in [
         ("labels", "waybill.dev/queue", "biling"),
+        ("labels", "waybill.dev/wait-for-worker", "true"),
         ("annotations", "waybill.dev/worker-group", "biling"),
         ("annotations", "waybill.dev/worker-topic", "order"),
         ("annotations", "waybill.dev/worker-result", "true"),
