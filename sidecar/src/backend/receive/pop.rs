@@ -24,7 +24,7 @@ use super::pop_response::read_answer;
 use crate::backend::error::{BackendError, Subject, from_response};
 use crate::backend::routes::TopicRoute;
 use crate::backend::service::{MessageService, NoResponse, millis};
-use crate::backend::types::{PopRequest, PopResult};
+use crate::backend::types::{PopRequest, PopResult, PopStatus};
 use crate::limits;
 use crate::receipts::Holder;
 
@@ -133,6 +133,10 @@ impl MessageService {
             popped => return popped,
         };
         match self.newer_route(&request.topic, &route, &refusal).await? {
+            // A limit now counts several brokers, so the next receive must take a turn.
+            Some(newer) if route.has_sole_home() && !newer.has_sole_home() => {
+                Ok(PopResult::empty(PopStatus::NoNewMessage))
+            }
             Some(newer) => {
                 let waited = i64::try_from(begin.elapsed().as_millis()).unwrap_or(i64::MAX);
                 let poll_ms = request.poll_ms.saturating_sub(waited).max(0);

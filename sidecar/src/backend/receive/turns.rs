@@ -40,7 +40,7 @@ impl MessageService {
         by_age: bool,
     ) -> bool {
         // The group of a job queue exists only at its home. Any other may read elsewhere too.
-        if route.home().is_some_and(|placement| placement.leaving.is_empty()) && group == topic {
+        if route.has_sole_home() && group == topic {
             return false;
         }
         let chooses =

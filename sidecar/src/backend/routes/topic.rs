@@ -221,6 +221,11 @@ impl TopicRoute {
         self.placement.as_ref().filter(|placement| placement.home.is_some())
     }
 
+    /// Returns whether the queue has a home, and is leaving no other broker.
+    pub(crate) fn has_sole_home(&self) -> bool {
+        self.home().is_some_and(|placement| placement.leaving.is_empty())
+    }
+
     /// Returns the version of the placement, which is 0 without one.
     pub(crate) fn version(&self) -> u64 {
         self.placement.as_ref().map_or(0, |placement| placement.version)

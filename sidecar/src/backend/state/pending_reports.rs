@@ -2,7 +2,8 @@
 //!
 //! Both take their usual ways. Where the reports would go to their broker, they are offered here.
 //! If the receive's first pop goes to the same broker, it carries them. Otherwise they go alone, and
-//! the receive waits for their end. Either way, the receive sees what the reports have freed.
+//! the receive waits for their end. Either way, the receive sees what the reports have freed. In a
+//! spread queue without limits, slots or order they free nothing, so both run side by side.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -153,13 +154,14 @@ impl PendingReports {
         None
     }
 
-    /// Lets the reports go alone, unless a pop has taken them, and waits for their end.
+    /// Like [`Self::close`], and waits for the end of the reports.
     pub(crate) async fn await_end(&self) {
         self.close();
         self.settled.cancelled().await;
     }
 
-    fn close(&self) {
+    /// Lets the reports go alone, unless a pop has taken them.
+    pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.offer = None;

@@ -107,7 +107,7 @@ pub(super) struct LongPoll<'a> {
     pub(super) takes_turns: bool,
     /// Present if the receives of other queues ask for the same slots.
     pub(super) rival: Option<&'a Rival>,
-    /// The reports of the same call, which no pop may overtake.
+    /// The reports of the same call, which no pop may overtake if they can free a job for it.
     pub(super) reports: Option<&'a Arc<PendingReports>>,
     /// Its latest wait for a turn has ended without one.
     has_waited: bool,
@@ -230,9 +230,12 @@ impl<'a> LongPoll<'a> {
     ) -> Result<Option<S::Answer>, BackendError> {
         let mut permit = None;
         if self.takes_turns {
-            // A turn counts the group's leases, which the reports lower.
             if let Some(reports) = self.reports {
-                reports.await_end().await;
+                reports.close();
+                // A limit counts the group's leases, which the reports lower.
+                if self.limits.has_limit() {
+                    reports.await_end().await;
+                }
             }
             let query = source.load_query();
             let wanted = self.max_messages(grant);

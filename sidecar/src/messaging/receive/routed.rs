@@ -43,6 +43,8 @@ pub(super) struct RoutedSource<'a> {
     /// The receive allows other brokers than the one that it names.
     anywhere: bool,
     claimant: Claimant<'a>,
+    /// The receive was planned for a queue that had no broker but its home.
+    began_at_home: bool,
     /// Present if the topic has several brokers, and no turn compares them.
     ages: Option<AgeOrder<'a>>,
     search: Option<Box<BrokerSearch>>,
@@ -65,6 +67,7 @@ impl<'a> RoutedSource<'a> {
             lease,
             anywhere,
             claimant: Claimant { core, client: &request.client_id, concurrency },
+            began_at_home: false,
             ages: None,
             search: None,
             refusal_pause: REFUSAL_PAUSE.0,
@@ -96,7 +99,7 @@ impl<'a> RoutedSource<'a> {
     ) -> Result<PopResult, BackendError> {
         let service = &self.core.messages;
         let route = service.route(&request.topic).await?;
-        match take_reports(reports, &route).await {
+        match take_reports(reports, &route, &request).await {
             Some(carried) => service.pop_after(carried, request).await,
             None => service.pop_waiting(request).await,
         }
@@ -149,6 +152,7 @@ impl PopSource for RoutedSource<'_> {
         let PopRequest { group, topic, fifo, is_lite, .. } = &**self.request;
         let service = &self.core.messages;
         let Ok(route) = service.route(topic).await else { return false };
+        self.began_at_home = route.has_sole_home();
         // Only a number of slots is worth a round trip for each pop, and lite topics take turns.
         let by_age = matches!(poll.demand.slots, Slots::Exact(_)) && !is_lite;
         // The jobs of an answer that a session has missed stay leased until a turn finds them.
@@ -186,6 +190,12 @@ impl PopSource for RoutedSource<'_> {
     async fn next_step(&mut self, poll: &LongPoll<'_>) -> Result<PollStep, BackendError> {
         // The messages of the last pop, if it had any, were released for lack of memory.
         self.pop_right = None;
+        // After a move has begun, a limit counts two brokers, so the next receive must take turns.
+        if self.began_at_home
+            && !self.core.messages.route(&self.request.topic).await?.has_sole_home()
+        {
+            return Ok(PollStep::End);
+        }
         if !self.anywhere && !poll.is_contended() {
             return Ok(PollStep::PopWaiting);
         }
@@ -236,7 +246,7 @@ impl PopSource for RoutedSource<'_> {
         }
         let mut carried = None;
         if let Some(reports) = poll.reports {
-            carried = take_reports(reports, &search.route).await;
+            carried = take_reports(reports, &search.route, &request).await;
         }
         let answer = match permit {
             Some(permit) => search.pop_by_plan(poll, &request, permit).await?,
@@ -273,14 +283,21 @@ impl PopSource for RoutedSource<'_> {
     }
 }
 
-/// Returns the reports that the next pop should carry, or else waits for their end.
+/// Returns the reports that the next pop should carry, or else lets them go alone.
 ///
 /// With several brokers, the search would go on after a lost response, and forget its leases.
-async fn take_reports(reports: &Arc<PendingReports>, route: &TopicRoute) -> Option<CarriedReports> {
+async fn take_reports(
+    reports: &Arc<PendingReports>,
+    route: &TopicRoute,
+    request: &PopRequest,
+) -> Option<CarriedReports> {
     if let [broker] = route.readable_brokers() {
         return reports.take_or_await(broker).await;
     }
-    reports.await_end().await;
+    reports.close();
+    if request.fifo {
+        reports.await_end().await;
+    }
     None
 }
 
