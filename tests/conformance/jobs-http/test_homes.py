@@ -99,8 +99,8 @@ def test_a_queue_costs_what_it_costs_one_broker(
     (alone,), each = costs
     at_home = each.pop(homes.brokers.index(homes.broker(homes.home("q"))))
     assert each == [Counter(), Counter()]
-    # A cached setting may fall due in one run and not in the other.
-    assert at_home.total() <= alone.total() + 10, (at_home, alone)
+    # Cached settings fall due more often in the slower run, but not for each of the 20 jobs.
+    assert max((at_home - alone).values(), default=0) <= 10, (at_home, alone)
 
 
 def test_first_uses_agree_and_share_out_the_queues(homes: Homes) -> None:
