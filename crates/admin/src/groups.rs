@@ -15,6 +15,11 @@ use waybill_protocol::remoting::{
 use crate::request::{field, with_fields};
 use crate::{Error, Page, Request};
 
+/// The attribute of a job queue's group whose pause comes from a JobQueue. The brokers keep it,
+/// because a resource that is restored or created again has no status. Older brokers reject an
+/// unknown attribute with Waybill's prefix.
+pub const PAUSED_BY_SPEC: &str = "operator.paused";
+
 /// Reads a group. A broker that creates groups on first use creates it.
 pub fn find(name: &str) -> Request<Option<SubscriptionGroupConfig>> {
     let header = GetSubscriptionGroupConfigRequestHeader { group: name.to_owned() };

@@ -1,5 +1,6 @@
 //! A consumer group on one broker.
 
+use waybill_admin::groups::PAUSED_BY_SPEC;
 use waybill_admin::{groups, topics, views};
 use waybill_protocol::group_settings::Edits;
 use waybill_protocol::internal::job_queue::SharedChange;
@@ -8,11 +9,6 @@ use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 use waybill_protocol::remoting::{GroupRetryPolicy, SubscriptionGroupConfig};
 
 use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, Site, job_queue};
-
-/// The attribute of a job queue's group whose pause comes from a spec. The brokers keep it, because
-/// a resource that is restored or created again has no status. Older brokers reject an unknown
-/// attribute with Waybill's prefix.
-const PAUSED_BY_SPEC: &str = "operator.paused";
 
 /// The desired settings of a group. Settings not listed here are left unchanged.
 #[derive(Debug, Clone, PartialEq)]

@@ -57,7 +57,8 @@ pub(crate) fn queue_count_text(jobs: &ReasonCount, queue: &str) -> String {
     counted_text(jobs, &jobs.reason.queue_sentence(None), &queue_remedy_text(&jobs.reason, queue))
 }
 
-fn counted_text(
+/// Like [`count_text`], with another sentence and remedy.
+pub(crate) fn counted_text(
     ReasonCount { count, reason }: &ReasonCount,
     sentence: &str,
     remedy: &str,

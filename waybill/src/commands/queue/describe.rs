@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use waybill_admin::groups::PAUSED_BY_SPEC;
 use waybill_admin::queues::{BrokerView, CountedQueue};
 use waybill_ops::text::printable;
-use waybill_protocol::blocked::{Backlog, ReasonCount};
+use waybill_protocol::blocked::{Backlog, Blocked, ReasonCount};
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
 use waybill_protocol::internal::job_queue::{Field, PULL_WARNING};
 use waybill_protocol::internal::members::MemberState;
@@ -19,7 +20,7 @@ use super::{NameArgs, missing, path, placement, reword, setting_rows};
 use crate::commands::group::WorkLimit;
 use crate::endpoint::{self, Endpoint};
 use crate::failure::Failure;
-use crate::monitor::{Member, Members, count_text, in_queue_commands};
+use crate::monitor::{Member, Members, count_text, counted_text, in_queue_commands};
 use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
@@ -77,7 +78,7 @@ pub(super) async fn run(args: &NameArgs, format: Format) -> Result<(), Failure> 
     output::print(format, &description, |_| {
         let mut blocks = vec![counts(&queue)];
         blocks.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-        blocks.extend(reasons.iter().map(|jobs| in_queue_commands(count_text(jobs, name))));
+        blocks.extend(reasons.iter().map(|jobs| reason(jobs, name, &group)));
         blocks.extend([workers(&members, &backlog), settings(&group, &members)]);
         blocks.extend(queue.ceilings.as_ref().map(ceilings));
         blocks.join("\n\n")
@@ -125,6 +126,15 @@ fn counts(queue: &Queue) -> String {
          ended: {about}{succeeded} succeeded, {failed} failed, {cancelled} cancelled, \
          {expired} expired"
     )
+}
+
+/// Explains why jobs wait. The operator would undo a command that ends the pause of a JobQueue.
+fn reason(jobs: &ReasonCount, name: &str, group: &SubscriptionGroupConfig) -> String {
+    if jobs.reason == Blocked::Paused && group.attributes.contains_key(PAUSED_BY_SPEC) {
+        let remedy = "To resume it, remove `spec.paused` from its JobQueue.";
+        return counted_text(jobs, &jobs.reason.to_string(), remedy);
+    }
+    in_queue_commands(count_text(jobs, name))
 }
 
 /// Returns a worker's state, if its sidecar has reported one.

@@ -1,8 +1,42 @@
 //! `waybill group pause`, `resume` and `update`.
 
+use std::time::Duration;
+
 use serde_json::json;
+use waybill_admin::groups;
+use waybill_net::remoting::Transport;
+use waybill_net::remoting::client::{RemoteOptions, RemoteTransport};
+use waybill_protocol::remoting::DEFAULT_MAX_FRAME;
 
 use super::rig::Server;
+
+#[tokio::test]
+async fn the_remedy_for_the_pause_of_a_job_queue_resource_names_its_field() {
+    let server = Server::start("--queues 1", "");
+    server.admin("queue create q").ok();
+    server.client("job send --queue q --body x").ok();
+    server.admin("queue pause q").ok();
+    assert!(server.admin("queue describe q").ok().out.contains("waybill queue resume q"));
+
+    let patience = Duration::from_secs(60);
+    let transport = RemoteTransport::new(RemoteOptions {
+        connect_timeout: patience,
+        max_in_flight: 8,
+        max_frame: DEFAULT_MAX_FRAME,
+    });
+    let broker = &server.waybill.broker;
+    let find = groups::find("q");
+    let found = transport.call(broker, find.command(), patience).await.expect("a response");
+    let group = find.read(found).expect("a readable response").expect("the group");
+    let mut marked = group.clone();
+    marked.attributes.insert("operator.paused".to_owned(), "true".to_owned());
+    let put = groups::put(Some(&group), &marked);
+    let answer = transport.call(broker, put.command(), patience).await.expect("a response");
+    put.read(answer).expect("the change");
+
+    let text = server.admin("queue describe q").ok().out;
+    assert!(text.contains("`spec.paused`") && !text.contains("queue resume"), "{text}");
+}
 
 #[test]
 fn a_paused_group_finishes_its_jobs_and_gets_no_others() {
