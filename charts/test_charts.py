@@ -31,7 +31,7 @@ RESOURCES = {
     "ReplicaSet": ("apps", "replicasets"), "Event": ("events.k8s.io", "events"), "LimitRange": ("", "limitranges"), "ResourceQuota": ("", "resourcequotas"),
     "VolumeSnapshot": ("snapshot.storage.k8s.io", "volumesnapshots"),
     "Job": ("batch", "jobs"), "Node": ("", "nodes"), "ScaledObject": ("keda.sh", "scaledobjects"),
-    "NetworkPolicy": ("networking.k8s.io", "networkpolicies"),
+    "NetworkPolicy": ("networking.k8s.io", "networkpolicies"), "BarePod": ("", "pods"),
 }
 
 

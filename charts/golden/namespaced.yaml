@@ -623,6 +623,12 @@ rules:
 - apiGroups:
   - ''
   resources:
+  - pods/status
+  verbs:
+  - patch
+- apiGroups:
+  - ''
+  resources:
   - persistentvolumeclaims
   verbs:
   - list
@@ -844,6 +850,12 @@ rules:
   - watch
   - patch
   - delete
+- apiGroups:
+  - ''
+  resources:
+  - pods/status
+  verbs:
+  - patch
 - apiGroups:
   - ''
   resources:

@@ -39,6 +39,14 @@ impl Scope {
         }
     }
 
+    /// Returns the namespace to watch for objects in `namespace`, or `None` for all of them.
+    pub(crate) fn area(&self, namespace: &str) -> Option<String> {
+        match self {
+            Self::Cluster => None,
+            Self::Namespaces(_) => Some(namespace.to_owned()),
+        }
+    }
+
     /// Returns one API per namespace, or a single cluster-wide API.
     pub(crate) fn apis<K>(&self, client: &Client) -> Vec<Api<K>>
     where

@@ -59,6 +59,10 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]
+# The readiness gate of a team's pod, which opens once its worker has connected.
+- apiGroups: [""]
+  resources: [pods/status]
+  verbs: [patch]
 # Broker volumes: expand, back up and restore.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]

@@ -16,6 +16,8 @@ use crate::names::proxy_endpoint;
 pub(crate) const TEAM: &str = "team";
 /// The annotation of a team's pod, with the address that it has instead of a sidecar.
 pub(crate) const SHARED_PROXY: &str = "waybill.dev/shared-proxy";
+/// The readiness gate of a team's pod that waits for its worker, and the label that finds the pod.
+pub(crate) const WORKER_GATE: &str = "waybill.dev/worker-connected";
 /// The variable from which the libraries read the beginning of their queues' names.
 pub(crate) const NAMESPACE: &str = "WAYBILL_NAMESPACE";
 

@@ -20,6 +20,7 @@ use crate::api::{
     AppliedBrokerRef, AppliedStatus, ConsumerGroup, ConsumerGroupSpec, DeletionPolicy,
     GroupDeletionPolicy, GroupStatus, Retry,
 };
+use crate::manifests::queue_pods::WAIT_FOR_WORKER;
 
 impl BrokerResource for ConsumerGroup {
     type Settings = GroupSettings;
@@ -58,10 +59,14 @@ impl BrokerResource for ConsumerGroup {
 
     fn ineffective_setting(&self) -> Option<String> {
         let status = self.status.as_ref()?;
-        let problem = status.workload_problem.as_ref().filter(|_| self.spec.workload.is_some());
+        // Pods may wait for their workers without any workload.
+        let problem = status
+            .workload_problem
+            .as_ref()
+            .filter(|problem| self.spec.workload.is_some() || problem.starts_with(WAIT_FOR_WORKER));
         let workload = problem.map(|problem| {
             // A problem that concerns only a part names that part itself.
-            if problem.starts_with("spec.workload") {
+            if problem.starts_with("spec.workload") || problem.starts_with(WAIT_FOR_WORKER) {
                 problem.clone()
             } else {
                 format!("spec.workload has no effect: {problem}")

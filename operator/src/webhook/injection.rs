@@ -56,7 +56,11 @@ pub(super) async fn injected(
         imports.add(&mut pod, &[team::variable(namespace)], is_application);
     }
     if queue::waits_for_worker(&pod)? {
-        sidecar.wait_for_worker(ports);
+        if is_team {
+            patch::add_worker_gate(&mut pod);
+        } else {
+            sidecar.wait_for_worker(ports);
+        }
     }
     if pod_containers(&pod).any(is_mesh_proxy) {
         sidecar.probe_by_command(ports);

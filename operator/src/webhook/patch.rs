@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::json::{entry, insert, push};
 use super::{mesh, shutdown};
-use crate::manifests::injectable::{NAMED_IMAGE, OMITTED, has};
+use crate::manifests::injectable::{NAMED_IMAGE, OMITTED, has, items};
+use crate::manifests::teams::WORKER_GATE;
 use crate::manifests::worker::{WORKER, Worker};
 use crate::manifests::worker_pod::{READINESS, READINESS_DIR, READINESS_FILE, needs_relay};
 use crate::manifests::{SIDECAR, Sidecar};
@@ -32,6 +33,15 @@ pub(super) fn inject_worker(pod: &mut Value, sidecar: Sidecar) {
     if let Some(worker) = sidecar.worker {
         add_worker(pod, worker);
         add_pull_secrets(pod, &sidecar.pull_secrets);
+    }
+}
+
+/// Keeps a pod without a sidecar unready until the operator has seen its worker.
+pub(super) fn add_worker_gate(pod: &mut Value) {
+    *entry(pod, &["metadata", "labels", WORKER_GATE]) = json!("gated");
+    let gate = json!({ "conditionType": WORKER_GATE });
+    if !items(&pod["spec"]["readinessGates"]).any(|other| *other == gate) {
+        push(entry(pod, &["spec", "readinessGates"]), gate);
     }
 }
 

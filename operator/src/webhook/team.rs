@@ -7,9 +7,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::json::entry;
-use super::queue::waits_for_worker;
 use crate::api::{ConsumerGroup, Proxy};
-use crate::manifests::queue_pods::WAIT_FOR_WORKER;
 use crate::manifests::teams::{NAMESPACE, SHARED_PROXY};
 use crate::manifests::{INJECT, Ports};
 use crate::names::proxy_endpoint;
@@ -31,12 +29,10 @@ pub(super) async fn proxy(
             "{name} is on a Broker elsewhere, so it must be a JobQueue in the pod's namespace"
         ));
     }
-    let advice = format!("the pods of {name} use a shared Proxy and have no sidecar: remove");
     if !pod["metadata"]["labels"][INJECT].is_null() {
-        return Err(format!("{advice} the label {INJECT}"));
-    }
-    if waits_for_worker(pod)? {
-        return Err(format!("{advice} {WAIT_FOR_WORKER}, and use a readiness probe"));
+        return Err(format!(
+            "the pods of {name} use a shared Proxy and have no sidecar: remove the label {INJECT}"
+        ));
     }
     let host = teams::host(&group.spec.broker_ref, namespace, context).await;
     Ok(host.map_err(|error| error.to_string())??.proxy)

@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use crate::reconcile::Context;
-use crate::scope::Scope;
 
 /// Page size of the list that starts a watch.
 const PAGE: u32 = 100;
@@ -31,11 +30,7 @@ pub(super) struct DeploymentWatch {
 impl DeploymentWatch {
     /// Watches at least these namespaces. Returns the changes since the last call.
     pub(super) fn follow(&mut self, namespaces: &BTreeSet<&String>, context: &Context) -> Versions {
-        let area = |namespace: &&String| match context.scope {
-            Scope::Cluster => None,
-            Scope::Namespaces(_) => Some((*namespace).clone()),
-        };
-        let areas: BTreeSet<_> = namespaces.iter().map(area).collect();
+        let areas: BTreeSet<_> = namespaces.iter().map(|name| context.scope.area(name)).collect();
         self.tasks.retain(|area, _| areas.contains(area));
         for area in areas {
             self.tasks.entry(area).or_insert_with_key(|area| {

@@ -12,6 +12,7 @@ mod claims;
 mod deployments;
 mod drains;
 mod exits;
+mod gates;
 mod heartbeats;
 mod marks;
 mod mistakes;
@@ -48,6 +49,7 @@ use tracing::debug;
 use self::brokers::KnownBrokers;
 use self::claims::Claim;
 use self::deployments::{DeploymentWatch, Versions};
+use self::gates::{GateProblems, Gates};
 use self::nodes::{NodeWatch, Nodes};
 pub use self::orphans::MarkedPods;
 use self::orphans::WorkloadView;
@@ -63,6 +65,8 @@ use crate::names::key;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum pods annotated in one round, over all workloads.
 const WRITES_MAX: usize = 20;
+/// Maximum readiness gates opened in one round.
+const OPENINGS_MAX: usize = 20;
 /// Maximum workloads whose pods are listed in one round.
 const LISTS_MAX: usize = 10;
 /// Maximum workloads at rest that are read again in one round, in case a change was missed.
@@ -118,6 +122,7 @@ pub struct Workloads {
     unseen: Versions,
     /// Runs only while a workload needs the nodes.
     node_watch: Option<NodeWatch>,
+    gates: Gates,
     marked: MarkedPods,
     has_begun: bool,
 }
@@ -150,13 +155,16 @@ impl Workloads {
         let mut named: BTreeMap<WorkloadKey, Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
         let mut needs_nodes = false;
         let mut surveys = BTreeMap::new();
+        let mut teams = BTreeSet::new();
+        let gate_problems = self.gates.problems();
         for group in kind.known.state().into_iter().filter(|group| is_admitted(&**group)) {
             let survey = surveys.entry(broker_key(&*group)).or_insert_with_key(|broker| {
                 Survey::new(self.brokers.entry(broker.clone()).or_default().clone())
             });
             survey.groups.push(group.clone());
+            teams.extend(group.spec.broker_ref.team(&*group).map(str::to_owned));
             let Some(workload) = &group.spec.workload else {
-                report(&group, None, &kind.context).await;
+                report(&group, gate_problems.of(&group), &kind.context).await;
                 report_pool(&group, None, kind).await;
                 continue;
             };
@@ -175,6 +183,7 @@ impl Workloads {
         }
         self.claims.retain(|key, _| self.trackers.contains_key(key));
         self.brokers.retain(|broker, _| surveys.contains_key(broker));
+        self.gates.follow(&teams, &kind.context);
         self.refresh_scalers(&kind.context).await;
         needs_nodes |= named.iter().any(|(key, groups)| {
             self.scalers
@@ -192,9 +201,11 @@ impl Workloads {
             scalers: self.scalers.clone(),
             surveys,
             marked: self.marked.clone(),
+            gate_problems,
             rechecks: RECHECKS_MAX.into(),
             lists: LISTS_MAX.into(),
             writes: WRITES_MAX.into(),
+            openings: OPENINGS_MAX.into(),
         };
         let mut changes = std::mem::take(&mut self.unseen);
         let namespaces = namespaces(&self.trackers, &kind.context);
@@ -221,6 +232,7 @@ impl Workloads {
             let round = round.clone();
             updates.push(async move { tracker.update(&key, &round).await }.boxed());
         }
+        updates.extend(self.gates.checks(&round));
         let updating = stream::iter(updates).buffer_unordered(CONCURRENCY).collect::<()>().boxed();
         let marked = self.marked.clone();
         async move {
@@ -262,11 +274,14 @@ struct Round<'a> {
     /// By [`broker_key`].
     surveys: BTreeMap<(String, String), Survey>,
     marked: MarkedPods,
+    gate_problems: GateProblems,
     /// The workloads at rest that the round may still read again.
     rechecks: AtomicUsize,
     /// The budget: the lists and the writes of pods that the round may still send.
     lists: AtomicUsize,
     writes: AtomicUsize,
+    /// Apart from `writes`, so that gates which cannot be opened delay no mark of a busy pod.
+    openings: AtomicUsize,
 }
 
 impl Round<'_> {

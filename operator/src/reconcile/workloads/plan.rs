@@ -181,6 +181,15 @@ impl Worker {
         self.is_replica || address.is_none_or(|address| self.addresses.contains(&address))
     }
 
+    /// Returns whether a client runs in it, by its host name or else by its address.
+    pub(super) fn runs(&self, id: &str, client: &GroupClient) -> bool {
+        if host_of(id) == self.name {
+            return self.is_home_of(client);
+        }
+        let holder = Holder { id: id.to_owned(), address: address_of(client) };
+        !self.shares_address && holder.addresses().any(|address| self.addresses.contains(&address))
+    }
+
     /// Shortens the grace period of a preempted pod to the time that its jobs need to move.
     pub(super) fn hasten_preemption(&mut self) {
         if let Some((ends_ms, preempted_ms)) = self.ends_ms.zip(self.preempted_ms) {

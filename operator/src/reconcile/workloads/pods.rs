@@ -42,11 +42,11 @@ const WATCH_MIN: Duration = Duration::from_secs(5);
 const WATCH_MAX: Duration = Duration::from_secs(300);
 
 /// A pod without most of its spec, which would be most of the memory of a list.
-type BarePod = Object<BareSpec, BareStatus>;
+pub(super) type BarePod = Object<BareSpec, BareStatus>;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct BareSpec {
+pub(super) struct BareSpec {
     node_name: String,
     host_network: bool,
     containers: Vec<BareContainer>,
@@ -60,7 +60,7 @@ struct BareContainer {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct BareStatus {
+pub(super) struct BareStatus {
     phase: String,
     #[serde(rename = "startTime")]
     start_time: Option<Time>,
@@ -167,7 +167,7 @@ impl ObservedWorkload {
     }
 }
 
-fn api(client: &Client, namespace: &str) -> Api<Object<BareSpec, BareStatus>> {
+pub(super) fn api(client: &Client, namespace: &str) -> Api<BarePod> {
     Api::namespaced_with(client.clone(), namespace, &ApiResource::erase::<Pod>(&()))
 }
 
@@ -350,6 +350,14 @@ fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
         ends_ms: pod.metadata.deletion_timestamp.map(|time| time.0.as_millisecond()),
         node: pod.spec.node_name,
     })
+}
+
+/// Returns the pod if it runs and stays, and its readiness gate is closed.
+pub(super) fn behind_gate(pod: BarePod) -> Option<Worker> {
+    let is_replica = replica_set(&pod).is_some();
+    let pod = Worker { is_replica, ..worker(pod, "")? };
+    let is_running = pod.stage >= Stage::Unready && !pod.is_terminating();
+    if is_running && pod.symptoms.has_closed_gate { Some(pod) } else { None }
 }
 
 fn replica_set(pod: &BarePod) -> Option<&str> {

@@ -11,6 +11,7 @@ use super::residents::Residents;
 use crate::api::{GroupWarning, QUEUE_LABEL};
 use crate::manifests::SIDECAR;
 use crate::manifests::injectable::CONCURRENCY;
+use crate::manifests::teams::WORKER_GATE;
 use crate::manifests::worker::{PREFIX, WORKER};
 use crate::reconcile::pods::container_failure;
 
@@ -34,7 +35,9 @@ pub(super) struct Symptoms {
     concurrency: Option<u64>,
     /// The time since which the scheduler has found no node, and its reason.
     unschedulable: Option<(i64, String)>,
-    /// Whether only the probe of its sidecar keeps it unready, which passes once a worker connects.
+    /// Whether its readiness gate waits for the operator to see its worker.
+    pub(super) has_closed_gate: bool,
+    /// Whether only that gate or its sidecar's probe keeps it unready, until a worker connects.
     pub(super) awaits_worker: bool,
 }
 
@@ -62,7 +65,10 @@ impl Symptoms {
         let failures = application.filter_map(failure).collect();
         let given = pod.annotations.as_ref().filter(|_| is_labelled);
         let concurrency = given.and_then(|all| all.get(CONCURRENCY)?.parse().ok());
-        let awaits_worker = init.iter().any(|status| status.name == SIDECAR && !status.ready)
+        let has_closed_gate = pod.labels.iter().any(|labels| labels.contains_key(WORKER_GATE))
+            && !conditions.iter().any(|one| one.type_ == WORKER_GATE && one.status == "True");
+        let has_unready_sidecar = init.iter().any(|status| status.name == SIDECAR && !status.ready);
+        let awaits_worker = (has_closed_gate || has_unready_sidecar)
             && containers.iter().all(|status| status.ready);
         Self {
             stopping,
@@ -70,6 +76,7 @@ impl Symptoms {
             failures,
             concurrency,
             unschedulable: unschedulable(conditions),
+            has_closed_gate,
             awaits_worker,
         }
     }

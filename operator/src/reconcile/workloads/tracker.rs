@@ -278,7 +278,8 @@ impl Tracker {
         self.failing_since_ms = problem.as_ref().map(|_| self.failing_since_ms.unwrap_or(now_ms));
         if self.failing_since_ms.is_none_or(|since| now_ms - since >= PATIENCE_MS) {
             for group in &self.groups {
-                report(group, problem.as_deref(), context).await;
+                let problem = round.gate_problems.of(group).or(problem.as_deref());
+                report(group, problem, context).await;
             }
         }
         let is_published = self.publish_pool(key, round).await;

@@ -37,6 +37,16 @@ fn merge(object: &mut Value, now: &Value) {
     }
 }
 
+/// Adds an object's other conditions to a patch, as a strategic merge keeps them.
+pub(super) fn keep_conditions(object: &Value, patch: &mut Value) {
+    let Some(Value::Array(patched)) = patch.pointer_mut("/status/conditions") else { return };
+    for condition in object["status"]["conditions"].as_array().into_iter().flatten() {
+        if patched.iter().all(|other| other["type"] != condition["type"]) {
+            patched.push(condition.clone());
+        }
+    }
+}
+
 /// RFC 7386.
 pub(super) fn merge_patch(object: &mut Value, patch: &Value) {
     let Some(patch) = patch.as_object() else {

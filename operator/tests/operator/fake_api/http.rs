@@ -223,6 +223,9 @@ fn patch(state: &mut State, route: &Route, kind: &str, body: &Value, now_ms: i64
     if !meta.is_null() && *meta != object["metadata"]["resourceVersion"] {
         return failure(409, "Conflict");
     }
+    if kind.contains("strategic-merge-patch") {
+        apply::keep_conditions(&object, &mut declared);
+    }
     apply::merge_patch(&mut object, &declared);
     ok(&state.put(key, object, now_ms))
 }

@@ -1,5 +1,6 @@
 //! A team declares job queues in its own namespace, on a Broker elsewhere.
 
+mod gates;
 mod pods;
 mod rights;
 

@@ -54,7 +54,7 @@ async fn a_pod_that_needs_a_sidecar_or_another_teams_queue_is_rejected() {
     platform.assert_applied("red", json!({})).await;
     for (namespace, kind, name, value, wording) in [
         ("red", "labels", "inject", "edge", "remove the label"),
-        ("red", "annotations", "wait-for-worker", "true", "use a readiness probe"),
+        ("red", "annotations", "wait-for-worker", "yes", "use true or false"),
         ("blue", "labels", "inject-namespace", "red", "in the pod's namespace"),
     ] {
         let mut pod = labelled(QUEUE);

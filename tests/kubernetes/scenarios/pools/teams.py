@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import subprocess
+import time
 import urllib.error
 import urllib.request
 
@@ -14,9 +15,11 @@ from kube import ADDRESS
 from ..brokers.objects import MOVE_S, Installation, installation
 from ..shop import make_namespace
 from .pool import CALM, PATIENCE_S, PYTHON, WORKERS, Json, Pool, Shape
+from .releases import release
 
 EXAMPLE = ROOT / "examples/postgres/highly-available.yaml"
 QUEUE = "videos"
+HANG = ["sh", "-c", "trap exit TERM; sleep 600 & wait"]
 SERVERS = """
 apiVersion: waybill.dev/v1alpha1
 kind: Broker
@@ -156,6 +159,27 @@ def expect_no_sidecar(team: Team) -> None:
     expect("is a team" in done.stderr, f"a sidecar is not refused: {done.stdout}{done.stderr}")
 
 
+def survive_hanging_release(team: Team) -> None:
+    """The busy pod outlasts a release whose worker never connects, and a good one replaces it."""
+    old = team.staying()
+    release(team, command=HANG)
+
+    def has_started() -> bool:
+        new = [pod["status"] for name, pod in team.pods().items() if name not in old]
+        conditions = [one for status in new for one in status.get("conditions", [])]
+        return any(
+            (one["type"], one["status"]) == ("ContainersReady", "True") for one in conditions
+        )
+
+    team.wait("the hanging worker runs", has_started)
+    # The operator would open its gate within a few rounds.
+    time.sleep(5)
+    ready = {name for name, pod in team.pods().items() if is_ready(pod)}
+    team.expect("only the old pods are ready, and stay", ready == old and team.staying() >= old)
+    release(team)
+    team.wait("the old pods terminate", lambda: not team.staying() & old)
+
+
 def replace_pods(team: Team) -> None:
     """The jobs of deleted pods go on, a new job gets a new pod, and the pool returns to zero."""
     old = team.staying()
@@ -189,6 +213,9 @@ def apart(cluster: Cluster) -> str:
         tries = expect_kept_out(red, blue) + expect_kept_out(blue, red)
         for team in (red, blue):
             replace_pods(team)
+        red.begin(1)
+        survive_hanging_release(red)
+        red.account()
     finally:
         for team in (red, blue):
             team.finish(team.sent)
