@@ -58,6 +58,8 @@ def crash(job):
 def flood(job):
     for number in range(8000):
         job.write(f"{number:999}\\n")
+    while not pathlib.Path("go").exists():
+        time.sleep(0.005)
     os.kill(os.getpid(), signal.SIGKILL)
 """
 
@@ -66,7 +68,13 @@ def test_a_killed_child_keeps_the_end_of_long_output(site):
     (site.folder / "crashing.py").write_text(CRASHING_APP)
     run = site.queue(retries=0).job(name="flood")(lambda job: None).send()
     site.start("-m", "waybill", "crashing", "--processes", "1")
-    start, *_, tail = "".join("…" * part.gap + part.text for part in run.output()).split("…")
+    text = ""
+    for part in run.output():
+        text += "…" * part.gap + part.text
+        # A worker waits only briefly for the last text, which a busy machine must not decide.
+        if len(text) >= 4 << 20:
+            (site.folder / "go").touch()
+    start, *_, tail = text.split("…")
     whole = "".join(f"{number:999}\n" for number in range(8000))
     # A call that was under way at the kill is repeated, which counts against the limit.
     assert whole.startswith(start) and len(start) > 3 << 20

@@ -65,16 +65,23 @@ describe("output", { concurrency: 4 }, () => {
     const scene = await Scene.open(t, server);
     const folder = scene.application("");
     const code = `
+      import { existsSync } from "node:fs";
       import { Queue } from "waybill-queue";
       const queue = new Queue("${scene.name}");
-      queue.job("flood", (_, job) => {
+      queue.job("flood", async (_, job) => {
         for (let count = 0; count < 8000; count++) job.write("x".repeat(1000));
         job.write("the end");
+        while (!existsSync("go")) await new Promise((resolve) => setTimeout(resolve, 20));
       });
       await queue.work({ processes: 1 });`;
     writeFileSync(join(folder, "app.mjs"), code);
     scene.start(folder, ["app.mjs"]);
-    const text = await textOf((await scene.queue.job("flood").send()).output());
+    let text = "";
+    for await (const part of (await scene.queue.job("flood").send()).output()) {
+      text += part.text;
+      // A worker waits only briefly for the last text, which a busy machine must not decide.
+      if (text.length >= 4 << 20) writeFileSync(join(folder, "go"), "");
+    }
     assert.deepEqual([text.length, text.slice(-8)], [(4 << 20) + (64 << 10), "xthe end"]);
   });
 
