@@ -40,9 +40,11 @@ pub(super) enum Work {
     Schedules,
     /// Parents in the job queue `q` that have stored the calls of a join.
     Joins,
+    /// What other brokers leave here: receipts, shipments in doubt and copies of their queues.
+    Peers,
 }
 
-pub(super) const ALL_WORK: [Work; 12] = [
+pub(super) const ALL_WORK: [Work; 13] = [
     Work::Checkpoints,
     Work::Results,
     Work::Failures,
@@ -55,6 +57,7 @@ pub(super) const ALL_WORK: [Work; 12] = [
     Work::OldOffset,
     Work::Schedules,
     Work::Joins,
+    Work::Peers,
 ];
 
 /// Returns the keyspaces, and the prefixes in `Meta` that the broker's source declares.
@@ -179,6 +182,7 @@ impl Site {
                 }
             }
             Work::Joins => self.begin_joins(count).await,
+            Work::Peers => self.meet_peers(count).await,
             Work::Administration => self.administer(count).await,
             Work::OldOffset => {
                 let core = rig.broker.core();
@@ -213,6 +217,30 @@ impl Site {
                     let action = JoinAction::Step("parts".to_owned(), step);
                     self.call_send(join_request(&parent, action)).await;
                 }
+            }
+        }
+    }
+
+    /// Only a receipt comes from a request. The other rows would need a broker for each.
+    async fn meet_peers(&self, count: usize) {
+        for number in 0..count {
+            let name = format!("peer-{number}");
+            let closing = [("senderLog", name.as_str()), ("closes", "1")];
+            self.call_send(command(own::STORE_TRANSFERRED, &closing)).await;
+            let originals = json!({"leases": {"group": u32::MAX, "rows": vec![[0, START_MS]; 32]}});
+            let cargo = json!({"topic": u32::MAX, "queue": 0, "originals": originals});
+            let shipment = json!({"broker": name, "log": name, "number": 1, "cargo": cargo});
+            let definition = job_queue::Definition::new(&name, &job_queue::Settings::default());
+            let copy = json!({
+                "placement": 1, "createdMs": 0, "copiedMs": 0, "definition": definition.unwrap(),
+            });
+            let mut batch = Batch::new();
+            for (prefix, row) in [("shipment/", shipment), ("queueCopy/", copy)] {
+                let key = format!("{prefix}{name}");
+                batch.put(Keyspace::Meta, key.as_bytes(), row.to_string().as_bytes());
+            }
+            if self.store().admit(Admit::State).is_ok() {
+                self.store().submit(batch).await.unwrap();
             }
         }
     }
