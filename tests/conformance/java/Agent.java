@@ -1,5 +1,6 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.lang.reflect.Method;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -25,6 +26,7 @@ import org.apache.rocketmq.client.apis.consumer.ConsumeResultSuspend;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
 import org.apache.rocketmq.client.apis.consumer.LitePushConsumer;
+import org.apache.rocketmq.client.apis.consumer.LitePushConsumerBuilder;
 import org.apache.rocketmq.client.apis.consumer.LiteSimpleConsumer;
 import org.apache.rocketmq.client.apis.consumer.OffsetOption;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
@@ -313,7 +315,7 @@ public class Agent {
     private JsonObject litePush(JsonObject c) throws Exception {
         Queue<JsonObject> seen = new ConcurrentLinkedQueue<>();
         events.put(text(c, "name"), seen);
-        clients.put(text(c, "name"), provider.newLitePushConsumerBuilder().setClientConfiguration(configuration(c))
+        LitePushConsumerBuilder builder = provider.newLitePushConsumerBuilder().setClientConfiguration(configuration(c))
             .setConsumerGroup(text(c, "group")).bindTopic(text(c, "topic")).setConsumptionThreadCount(4)
             .setMessageListener(m -> {
                 JsonObject event = show(m);
@@ -322,8 +324,25 @@ public class Agent {
                 seen.add(event);
                 return suspends ? ConsumeResultSuspend.of(Duration.ofMillis(c.get("suspend_first_ms").getAsLong()))
                     : ConsumeResult.SUCCESS;
-            }).build());
+            });
+        LitePushConsumer consumer = builder.build();
+        for (int restarts = 0; restarts < 3 && hasQueues(consumer); restarts++) {
+            consumer.close();
+            consumer = builder.build();
+        }
+        clients.put(text(c, "name"), consumer);
         return new JsonObject();
+    }
+
+    /**
+     * The client takes its queues a second after it begins to start. If a busy machine has kept it from
+     * running by then, it logs "consumer is not running", and never receives from them.
+     */
+    private static boolean hasQueues(LitePushConsumer consumer) throws Exception {
+        Method size = Class.forName("org.apache.rocketmq.client.java.impl.consumer.PushConsumerImpl")
+            .getDeclaredMethod("getQueueSize");
+        size.setAccessible(true);
+        return (int) size.invoke(consumer) > 0;
     }
 
     private JsonObject liteConsumer(JsonObject c) throws Exception {
