@@ -19,19 +19,18 @@ def replace_in(path: pathlib.Path, old: str, new: str) -> None:
 
 
 def share_dependencies(tree: pathlib.Path) -> None:
-    """Gives a tree today's development profile, and a copy of the libraries compiled with it."""
+    """Gives a tree today's development profile, and a copy of the libraries compiled with it.
+
+    Releases have the same versions of most libraries, so another release has more to share than
+    today's build."""
     old, new = (DEV_PROFILE.findall((it / "Cargo.toml").read_text())[0] for it in (tree, ROOT))
     replace_in(tree / "Cargo.toml", old, new)
-
-    def ours(folder: str, names: list[str]) -> list[str]:
-        """Cargo could take our crates for the release's. Test programs have no suffix."""
-        is_deps = pathlib.Path(folder).name == "deps"
-        return [name for name in names if "waybill" in name or (is_deps and "." not in name)]
-
-    for part in (".fingerprint", "build", "deps"):
-        source, copy = (it / "target" / "debug" / part for it in (ROOT, tree))
-        if source.exists() and not copy.exists():
-            shutil.copytree(source, copy, ignore=ours)
+    programs = [*tree.parent.glob("waybill-*/target/debug/waybill"), ROOT / "target/debug/waybill"]
+    built = [program.parent / "build" for program in programs if program.exists()]
+    copy = tree / "target/debug/build"
+    if built and not copy.exists():
+        # Cargo could take our crates for the release's.
+        shutil.copytree(built[0], copy, ignore=shutil.ignore_patterns("*waybill*"))
 
 
 def extract(commit: str) -> pathlib.Path:
