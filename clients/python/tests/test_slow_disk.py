@@ -131,6 +131,8 @@ def test_an_outcome_does_not_time_out_behind_an_earlier_one(cluster):
     nap = queue.job(name="nap")(lambda job, seconds: time.sleep(seconds))
     runs = [nap.send(3), nap.send(3.3)]
     set_sync_ms(cluster, 4000)
+    # The first slow write counts as an outage, in which a job's timeout runs on.
+    nap.options(delay=3600).send(0)
     cluster.work(queue, 2)
     for run in runs:
         run.result(120)
