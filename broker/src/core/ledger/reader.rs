@@ -16,7 +16,7 @@ pub enum Verdict {
     Filtered,
     /// Retention has dropped the message, which is therefore done.
     Gone,
-    /// End the pop before this message: the response is full, or the store is unreadable.
+    /// End the pop before this message: the response is full, or the store cannot supply it yet.
     Stop,
 }
 

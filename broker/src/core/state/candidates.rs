@@ -279,7 +279,11 @@ impl<'a> LogCandidates<'a> {
     }
 
     fn judge(&mut self, queue: u32, offset: u64) -> Result<Verdict, StoreError> {
-        let Some((entry, next)) = self.entry(queue, offset)? else { return Ok(Verdict::Gone) };
+        let Some((entry, next)) = self.entry(queue, offset)? else {
+            // A job that arrives with its delay has its row before its message is committed.
+            let is_gone = self.gap.contains(&offset);
+            return Ok(if is_gone { Verdict::Gone } else { Verdict::Stop });
+        };
         let by_hash = self.filter.by_hash(entry.tag_hash);
         if by_hash == Some(false) {
             return Ok(self.filter_out(queue, offset));

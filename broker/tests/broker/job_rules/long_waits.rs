@@ -131,6 +131,26 @@ async fn an_interrupted_transfer_ends_no_delay() {
     }
 }
 
+#[tokio::test]
+async fn a_sweep_drops_no_job_whose_arrival_is_not_yet_committed() {
+    for _round in 0..5 {
+        let pair = pair(json!({ "expireAfterMs": HOUR })).await;
+        send(&pair.source, "a", &[]).await;
+        end_next(&pair.source, SNOOZE).await;
+        let sweeps = async {
+            loop {
+                pair.target.broker.core().settle.expire_jobs().await.unwrap();
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            moved = pair.transfer() => assert_eq!(moved, 1),
+            () = sweeps => {}
+        }
+        assert!(record(&pair.target, "a").await.snoozed);
+    }
+}
+
 fn about_t(code: i32, fields: &[(&str, &str)]) -> Command {
     let mut request = crate::jobs::command(code, fields);
     request.ext.set("consumerGroup", "t");
