@@ -32,6 +32,9 @@ EXPECTED: dict[str, set[str]] = {
     "scaled-to-zero": set(),
     "some-fail": set(),
     "one-death": set(),
+    "on-time": set(),
+    "late": {"WaybillJobsLate"},
+    "one-function": {"WaybillFunctionFails"},
     "paused": {"WaybillNobodyConsumes"},
     "no-worker": {"WaybillNobodyConsumes"},
     "dead-letter": {"WaybillDeadLetters"},
@@ -79,6 +82,18 @@ def arrange_groups(waybill: Waybill) -> None:
     waybill.repeat(5, lambda: waybill.work("all-die", DIE))
 
 
+def arrange_queues(waybill: Waybill) -> None:
+    for name, late_after in [("on-time", "1h"), ("late", "5s")]:
+        waybill.run(f"queue create {name} --late-after {late_after}")
+        waybill.send(name, 3)
+        waybill.work(name, ENDLESS)
+    retries = "--retries 100 --retry-delay 2s --max-retry-delay 2s"
+    waybill.run(f"queue create one-function {retries}")
+    waybill.work("one-function", '[ "$WAYBILL_TAG" != broken ]')
+    waybill.run("job send --queue one-function --tag broken --body x")
+    waybill.repeat(0.5, lambda: waybill.run("job send --queue one-function --tag sound --body x"))
+
+
 def arrange_refusals(waybill: Waybill) -> None:
     create(waybill, "refusing", 1, topic="--unfinished keep")
     waybill.work("refusing", ENDLESS)
@@ -106,6 +121,7 @@ def prometheus(request):
         arrange_drops(small, prometheus)
         arrange_refusals(full)
         arrange_groups(shop)
+        arrange_queues(shop)
         time.sleep(WATCHED_MINUTES * MINUTE_S)
         yield prometheus
 
