@@ -31,12 +31,22 @@ const INVISIBLE_MS: i64 = 2_000;
 /// The time after the faults within which every confirmed message must be finished.
 const SETTLE_MS: i64 = 60_000;
 
+/// One delivery, as its member has seen it.
+#[derive(Clone, Copy, Default)]
+struct Delivery {
+    attempts: i32,
+    /// The broker's process, and its time of the pop.
+    process: Option<u64>,
+    pop_time: i64,
+    seen_ms: i64,
+    /// The earliest end of the lease.
+    end_ms: i64,
+}
+
 /// What is known of one message in one group.
 #[derive(Default)]
 struct Fate {
-    attempts: i32,
-    /// The broker's process and the earliest end of the latest lease.
-    lease: (Option<u64>, i64),
+    latest: Delivery,
     ack_sent: bool,
     acked: bool,
 }
@@ -187,7 +197,10 @@ impl Streams {
             };
             let pop_time = answer.header::<PopMessageResponseHeader>().expect("a header").pop_time;
             let messages = StoredMessage::decode_all(answer.body).expect("messages");
-            let numbers = self.check(member, &messages, (process, began + INVISIBLE_MS));
+            let seen_ms = self.sim.now();
+            let pop =
+                Delivery { attempts: 0, process, pop_time, seen_ms, end_ms: began + INVISIBLE_MS };
+            let numbers = self.check(member, &messages, pop);
             for (message, number) in messages.iter().zip(numbers) {
                 self.sim.sleep(rng.within(0..=100)).await;
                 if !self.sim.is_healed() && rng.chance(100) {
@@ -224,7 +237,7 @@ impl Streams {
     }
 
     /// Checks the messages of one response, and returns their numbers.
-    fn check(&self, member: usize, all: &[StoredMessage], lease: (Option<u64>, i64)) -> Vec<usize> {
+    fn check(&self, member: usize, all: &[StoredMessage], pop: Delivery) -> Vec<usize> {
         let ((client, group, names), mut numbers) = (MEMBERS[member], Vec::new());
         let Facts { confirmed, fates, offsets } = &mut *self.facts.lock();
         for message in all {
@@ -250,14 +263,20 @@ impl Streams {
             if fate.acked {
                 broken("after its ack");
             }
-            if message.reconsume_times + 1 < fate.attempts {
+            let mut first = fate.latest;
+            let mut second = Delivery { attempts: message.reconsume_times + 1, ..pop };
+            // One slow sync can end the writes of two pops, whose responses then come in any order.
+            if first.process == second.process && second.pop_time < first.pop_time {
+                std::mem::swap(&mut first, &mut second);
+            }
+            if second.attempts < first.attempts {
                 broken("with fewer attempts than before");
             }
-            if fate.lease.0 == self.broker.process() && self.sim.now() < fate.lease.1 - 10 {
+            if first.process == self.broker.process() && second.seen_ms < first.end_ms - 10 {
                 broken("during its lease");
             }
-            self.sim.audit().note(if fate.attempts > 0 { "lite_again" } else { "lite" });
-            (fate.attempts, fate.lease) = (message.reconsume_times + 1, lease);
+            self.sim.audit().note(if first.attempts > 0 { "lite_again" } else { "lite" });
+            fate.latest = second;
             numbers.push(number);
         }
         numbers
