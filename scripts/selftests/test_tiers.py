@@ -122,9 +122,13 @@ class Commands(unittest.TestCase):
         for name in ("bash", "cat", "dirname"):
             (programs / name).symlink_to(shutil.which(name))
         (programs / "python3").symlink_to(sys.executable)
-        script(self.root / ".cache/tools/bin/pip", "")
+        # Setup replaces a pip of another Python by a real one, which would install all tools.
+        python = f"{sys.version_info.major}.{sys.version_info.minor}"
+        pip = f'if [ "$1" = --version ]; then echo "pip (python {python})"; fi'
+        script(self.root / ".cache/tools/bin/pip", pip)
         command = chosen("--tier=test")["setup"].command
         done = self.run_there(*command, environment={"PATH": str(programs)})
         self.assertEqual((done.returncode, done.stderr), (0, ""))
         tools = [line.split()[0] for line in (ROOT / "scripts/tools.txt").read_text().splitlines()]
         self.assertEqual(done.stdout.splitlines(), [f"setup: installing {it}" for it in tools])
+        self.assertEqual(os.listdir(self.root / ".cache/tools/bin"), ["pip"])
