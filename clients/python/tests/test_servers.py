@@ -89,3 +89,27 @@ def test_an_older_server_is_named_at_once(stack, kind):
         with pytest.raises(waybill.Rejected, match="older than this library") as rejected:
             call()
         assert rejected.value.code == "SERVER_TOO_OLD"
+
+
+def test_a_worker_that_must_end_in_an_outage_names_its_finished_job(
+    stack, tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr("waybill._worker.STOP_GRACE_S", 0.5)
+    cluster = Cluster(stack, tmp_path)
+    queue = cluster.queue()
+    is_down = threading.Event()
+
+    @queue.job
+    def last(job):
+        cluster.brokers[0].kill()
+        is_down.set()
+
+    async def work_until_the_outage():
+        worker = asyncio.create_task(queue.awork(drain_timeout=0))
+        await asyncio.to_thread(is_down.wait, LIMIT_S)
+        worker.cancel()
+        await asyncio.wait([worker])
+
+    run = last.send()
+    asyncio.run(work_until_the_outage())
+    assert f"job {run.id} (last, attempt 1) has ended, but the server has not" in caplog.text

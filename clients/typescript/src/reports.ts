@@ -85,27 +85,32 @@ function readFailure(failure: wire.Failure): Stop | Error {
   return (failure.reason as Stop) ?? "lost";
 }
 
-/** Reports an outcome until the server responds. An invalid one fails the job, not the worker. */
+/**
+ * Reports an outcome until the server responds. An invalid one fails the job, not the worker.
+ * Returns the reason if the lease had ended before.
+ */
 export async function settle(
   queue: RemoteQueue,
   reports: Reports,
   message: wire.Received,
   [verb, fields]: Outcome,
-): Promise<void> {
+): Promise<Stop> {
   const { receiptHandle, tag, messageId, deliveryAttempt } = message;
   let failure = fields.count === false || fields.unknown ? undefined : fields.error;
+  let stop: Stop;
   try {
-    await reports(message)[verb].add({ receiptHandle, ...fields }, Infinity);
+    stop = await reports(message)[verb].add({ receiptHandle, ...fields }, Infinity);
   } catch (error) {
     if (!hasStatus(error, 400, 413)) throw error;
     failure = `the ${verb === "ack" ? "result" : "outcome"} cannot be stored: ${error.message}`;
-    await reports(message).nack.add(
+    stop = await reports(message).nack.add(
       { receiptHandle, error: failure, retry: verb === "nack" && fields.retry !== false },
       Infinity,
     );
   }
-  if (failure === undefined) return;
+  if (failure === undefined) return stop;
   queue.connection.warn(
     `attempt ${deliveryAttempt} of job ${messageId} (${queue.name}, ${tag}) has failed: ${failure}`,
   );
+  return stop;
 }

@@ -1,8 +1,8 @@
-// Responses that are a proxy's own.
+// Responses that are a proxy's own, or that it holds back.
 import assert from "node:assert/strict";
 import { it } from "node:test";
 import { standalone, until } from "./processes.js";
-import { reaches, Scene } from "./scene.js";
+import { reaches, Scene, stopOf } from "./scene.js";
 
 const server = await standalone();
 
@@ -26,4 +26,51 @@ it("a proxy's 404 is a wrong endpoint at first, and an outage after a success", 
   await reaches(await one.send(), "succeeded");
   await stop();
   assert.match(scene.warnings.join("\n"), /retrying: status 404 .* check the proxy/);
+});
+
+it("a job that is cancelled while its response is on the way does not begin", async (t) => {
+  const scene = await Scene.open(t, server);
+  const begun: string[] = [];
+  const wait = scene.queue.job("wait", async ({ name }: { name: string }, job) => {
+    begun.push(name);
+    await stopOf(job);
+  });
+  const witness = await wait.send({ name: "witness" });
+  const stop = scene.work({ concurrency: 2 });
+  await until(() => begun.length);
+  const held = Promise.withResolvers<boolean>();
+  scene.loses = ({ path }) => path.endsWith("/receive") && held.promise;
+  const late = await wait.send({ name: "late" });
+  await reaches(late, "running");
+  await late.cancel();
+  // The stream tells of the witness's stop after that of the other job.
+  await witness.cancel();
+  await until(() => scene.requests("/ack").length);
+  held.resolve(false);
+  await until(() => scene.requests("/nack").length || begun.length > 1);
+  await stop();
+  assert.deepEqual(begun, ["witness"]);
+});
+
+it("a worker names the job whose outcome is void", async (t) => {
+  const scene = await Scene.open(t, server);
+  const run = await scene.queue.job("one", () => 1).send();
+  scene.refuses = ({ path }) => path.endsWith("/ack");
+  scene.work();
+  await until(() => scene.requests("/ack").length);
+  await run.cancel();
+  scene.refuses = () => false;
+  await until(() => scene.warnings.some((line) => line.includes(`${run.id} was cancelled`)));
+});
+
+it("a worker that must end in an outage names its finished job", async (t) => {
+  const scene = await Scene.open(t, server);
+  const run = await scene.queue.job("one", () => 1).send();
+  scene.refuses = ({ path }) => path.endsWith("/ack");
+  const stop = scene.work();
+  await until(() => scene.requests("/ack").length);
+  await stop();
+  const log = scene.warnings.join("\n");
+  assert.match(log, new RegExp(`job ${run.id} has ended, but the server has not confirmed`));
+  assert.doesNotMatch(log, /have not ended in time/);
 });

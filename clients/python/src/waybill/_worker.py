@@ -250,6 +250,13 @@ class Worker:
         try:
             await attempt.report(*outcome, first_try)
             release()
+        except asyncio.CancelledError:
+            log.warning(
+                "%s has ended, but the server has not confirmed its outcome, "
+                "so it may run again or fail",
+                attempt,
+            )
+            raise
         finally:
             self._unanswered -= 1
             if timer:

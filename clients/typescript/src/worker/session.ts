@@ -3,6 +3,7 @@ import type { Source } from "../delivery.js";
 import { randomId } from "../message.js";
 import type { RemoteQueue } from "../remote-queue.js";
 import type * as wire from "../wire.js";
+import { EarlyStops } from "./early-stops.js";
 import type { SessionEvent, SessionTerms } from "./keeper-messages.js";
 import type { Hold, Keeper } from "./keeper.js";
 import { CLOSE_MS } from "./limits.js";
@@ -43,6 +44,7 @@ export class Session {
   /** By the name of the queue. */
   readonly sources: ReadonlyMap<string, Source>;
   readonly first: RemoteQueue;
+  readonly earlyStops = new EarlyStops();
   readonly #name: string;
   /** Unset for a single queue, whose calls have its name in their paths. */
   readonly #queues?: string[];

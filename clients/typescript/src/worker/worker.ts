@@ -1,5 +1,5 @@
 import { once, setMaxListeners } from "node:events";
-import type { ServedQueue, Source } from "../delivery.js";
+import { outcomeOfStop, type ServedQueue, type Source } from "../delivery.js";
 import { isQueueMissing, Rejected, Stopped, WaybillError } from "../errors.js";
 import { randomId } from "../message.js";
 import type { RemoteQueue } from "../remote-queue.js";
@@ -55,6 +55,8 @@ export class Worker {
   readonly #hung = new Set<RunningJob>();
   /** Those of the hung jobs that have also outlasted their grace, and may never return. */
   readonly #stuck = new Set<RunningJob>();
+  /** The outcomes that await their response, with their jobs. */
+  readonly #unsettled = new Map<Outcome, wire.Received>();
   readonly #disconnected = new Set<Session>();
   readonly #hasJobs = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #next = new NextJobs({
@@ -78,7 +80,6 @@ export class Worker {
   #failure?: Error;
   #begunJobs = 0;
   #idleSince = 0;
-  #unsettled = 0;
   #lastAck?: Promise<void>;
   #isPlanned = false;
 
@@ -214,11 +215,11 @@ export class Worker {
     if (event.event === "ready") {
       this.#onReady(session);
     } else if (event.event === "stop") {
-      for (const job of this.#running) {
-        if (job.session === session && job.message.delivery === event.delivery) {
-          this.#stop(job, event.reason);
-        }
-      }
+      const job = this.#running
+        .values()
+        .find((other) => other.session === session && other.message.delivery === event.delivery);
+      if (job) this.#stop(job, event.reason);
+      else session.earlyStops.add(event.delivery, event.reason);
     } else if (event.event === "drain") {
       this.#drain();
     } else if (event.event === "ending") {
@@ -284,7 +285,7 @@ export class Worker {
     this.#stuck.add(job);
     const share = `${this.#stuck.size} of ${this.config.concurrency}`;
     this.#log(`has ${share} slots stuck, the latest with job ${job.message.messageId}`);
-    void this.#report(job.source, job.message, ["nack", STUCK]);
+    void this.#report(job, ["nack", STUCK]);
     this.#showStuck();
     this.#plan();
   }
@@ -299,7 +300,7 @@ export class Worker {
     this.#isPlanned = true;
     process.nextTick(() => {
       this.#isPlanned = false;
-      const hasJobs = this.#running.size + this.#unsettled > this.#hung.size;
+      const hasJobs = this.#running.size + this.#unsettled.size > this.#hung.size;
       if (!hasJobs) this.#hasJobs[0] = 0;
       if (this.#state === "starting") return;
       if (this.#state === "working") this.#work();
@@ -336,8 +337,8 @@ export class Worker {
   #slots(): number {
     const { concurrency, maxJobs } = this.config;
     // Each slot may ask for its next job while one outcome is in flight.
-    const busy =
-      this.#running.size + this.#next.keptSlots + Math.max(0, this.#unsettled - concurrency);
+    const surplus = Math.max(0, this.#unsettled.size - concurrency);
+    const busy = this.#running.size + this.#next.keptSlots + surplus;
     const capacity = Math.min(concurrency, this.#runner?.capacity ?? 0);
     return Math.min(capacity - busy, maxJobs - this.#begunJobs);
   }
@@ -350,7 +351,7 @@ export class Worker {
     const earlierAck = this.#lastAck;
     const messages = await connection.repeat(() => session.receive(request, signal), signal);
     // A new job may block or kill the process, and must not take a finished one with it.
-    if (earlierAck && this.#unsettled > 0) await atMost(REPORT_WAIT_MS, earlierAck);
+    if (earlierAck && this.#unsettled.size > 0) await atMost(REPORT_WAIT_MS, earlierAck);
     this.#receives.end(receive, messages.length, performance.now());
     this.#begin(session, messages);
   }
@@ -364,21 +365,22 @@ export class Worker {
   async #process(session: Session, message: wire.Received): Promise<void> {
     const source = session.sources.get(message.topic) as Source;
     const graceMs = this.#graceMs(source.queue, message);
+    const earlyStop = session.earlyStops.take(message);
     // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
-    const attempt =
-      this.#state === "working" ? this.#runner?.accept(source, message, graceMs) : undefined;
+    const mayBegin = this.#state === "working" && !earlyStop;
+    const attempt = mayBegin ? this.#runner?.accept(source, message, graceMs) : undefined;
     const job: RunningJob = { session, source, message, attempt, graceMs, timer: undefined };
     this.#running.add(job);
     if (attempt) this.#begunJobs++;
     try {
-      const outcome: Outcome | undefined = attempt ? await attempt.run() : ["nack", RELEASE];
+      const outcome = attempt ? await attempt.run() : outcomeOfUnbegun(earlyStop);
       if (outcome?.[0] === "ack") {
         // Several sessions take turns at the slots, so none may keep them.
         if (this.#groups.length === 1) this.#next.keep(message);
-        this.#lastAck = this.#report(source, message, outcome);
+        this.#lastAck = this.#report(job, outcome);
       } else if (outcome) {
         // The server should know of a failure before it chooses this worker's next job.
-        await atMost(REPORT_WAIT_MS, this.#report(source, message, outcome));
+        await atMost(REPORT_WAIT_MS, this.#report(job, outcome));
       }
     } catch (error) {
       this.#fail(error);
@@ -394,14 +396,16 @@ export class Worker {
     this.#plan();
   }
 
-  async #report(
-    { queue, reports }: Source,
-    message: wire.Received,
-    outcome: Outcome,
-  ): Promise<void> {
-    this.#unsettled++;
-    await settle(queue, reports, message, outcome).catch(this.#fail);
-    this.#unsettled--;
+  async #report(job: RunningJob, outcome: Outcome): Promise<void> {
+    const { queue, reports } = job.source;
+    const { message } = job;
+    this.#unsettled.set(outcome, message);
+    const stop = await settle(queue, reports, message, outcome).catch(this.#fail);
+    this.#unsettled.delete(outcome);
+    if (stop && job.attempt && !job.timer) {
+      const problem = "was cancelled or has lost its lease, so its outcome is void";
+      queue.connection.warn(`job ${message.messageId} ${problem}`);
+    }
     this.#plan();
   }
 
@@ -428,13 +432,24 @@ export class Worker {
     this.#runner?.drain?.();
     for (const { attempt } of this.#running) attempt?.stop("shutdown");
     this.#after(CLEANUP_MS, () => {
-      const count = this.#running.size + this.#unsettled;
-      this.#sources[0]?.queue.connection.warn(
-        `${count} jobs of ${this.#queueNames} have not ended in time, and will run again`,
-      );
+      this.#logLeftJobs();
       this.#finish();
     });
     this.#plan();
+  }
+
+  #logLeftJobs(): void {
+    const connection = this.#sources[0]?.queue.connection;
+    const count = this.#running.size;
+    if (count > 0) {
+      connection?.warn(
+        `${count} jobs of ${this.#queueNames} have not ended in time, and will run again`,
+      );
+    }
+    for (const { messageId } of this.#unsettled.values()) {
+      const problem = "the server has not confirmed its outcome, so it may run again or fail";
+      connection?.warn(`job ${messageId} has ended, but ${problem}`);
+    }
   }
 
   #finish(): void {
@@ -447,6 +462,10 @@ export class Worker {
       void pause(Math.max(ms, 0), signal).then(() => signal.aborted || action());
     }
   }
+}
+
+function outcomeOfUnbegun(stop: Stopped["reason"] | undefined): Outcome | undefined {
+  return stop ? outcomeOfStop(new Stopped(stop)) : ["nack", RELEASE];
 }
 
 function atMost(ms: number, wait: Promise<void>): Promise<void> {
