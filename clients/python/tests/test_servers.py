@@ -10,6 +10,7 @@ import pytest
 import waybill
 from harness import LIMIT_S
 from support import Cluster, echo_on
+from waybill._batching import Batcher
 
 
 def test_a_conflict_and_a_malformed_entry_cost_no_further_request(stack, tmp_path):
@@ -49,6 +50,29 @@ def test_many_jobs_that_end_at_once_share_two_requests_for_the_next(stack, tmp_p
     asyncio.run(asyncio.wait_for(fill_all_slots_twice(), LIMIT_S))
     asked = re.findall(rb'"next":{[^}]*"max":(\d+)', b"".join(link.requests))
     assert max(map(int, asked)) == slots // 2
+
+
+def test_only_a_full_request_overtakes_the_one_in_flight():
+    requests = []
+
+    async def submit_all():
+        has_response = asyncio.Event()
+
+        async def call(entries):
+            requests.append(b"".join(entries))
+            await has_response.wait()
+            return [{}] * len(entries)
+
+        batcher, futures = Batcher(call, LIMIT_S, entries_max=3), []
+        for letter in b"abcdef":
+            futures.append(batcher.submit(bytes([letter])))
+            await asyncio.sleep(0)
+        assert requests == [b"a", b"bcd"]
+        has_response.set()
+        await asyncio.gather(*futures)
+
+    asyncio.run(submit_all())
+    assert requests == [b"a", b"bcd", b"ef"]
 
 
 class OlderServer(http.server.BaseHTTPRequestHandler):

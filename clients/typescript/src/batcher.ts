@@ -11,7 +11,10 @@ interface Operation<Item, Result> {
   size(item: Item): number;
   /** Items with the same key never overtake each other, also when they are repeated. */
   orderKey?(item: Item): string | undefined;
-  /** The next request waits no longer than this for a slow one. Not for items with an order. */
+  /**
+   * The next request waits no longer than this for a slow one, and not at all once it is full.
+   * Not for items with an order.
+   */
   patienceMs?: number | undefined;
   /** The most items in one request, if that is below `BATCH_ENTRIES`. */
   entriesMax?: number | undefined;
@@ -32,6 +35,8 @@ export class Batcher<Item, Result> {
   #entries: Entry<Item, Result>[] = [];
   #isBusy = false;
   #timer?: ReturnType<typeof setTimeout>;
+  /** Ends the wait for the request in flight. */
+  #overtake?: () => void;
 
   constructor(
     private readonly connection: Connection,
@@ -50,8 +55,17 @@ export class Batcher<Item, Result> {
         failures: 0,
         isAlone: false,
       });
+      if (this.#isFull) this.#overtake?.();
       this.#wake();
     });
+  }
+
+  get #entriesMax(): number {
+    return Math.min(this.operation.entriesMax ?? Infinity, BATCH_ENTRIES);
+  }
+
+  get #isFull(): boolean {
+    return this.#entries.length >= this.#entriesMax;
   }
 
   #wake(): void {
@@ -69,12 +83,26 @@ export class Batcher<Item, Result> {
       const request = this.#request(batch);
       if (patienceMs === undefined) await request;
       // A request that ends later may leave entries to repeat.
-      else if (!(await endsWithin(request, patienceMs))) void request.then(() => this.#wake());
+      else if (!(await this.#endsFirst(request, patienceMs))) void request.then(() => this.#wake());
     }
     this.#isBusy = false;
     if (this.#entries.length === 0) return;
     if (batch.length > 0) this.#wake();
     else this.#timer = setTimeout(() => this.#wake(), backoffMs(0));
+  }
+
+  /** Waits until the next request may leave, and returns whether this one has ended by then. */
+  #endsFirst(request: Promise<void>, patienceMs: number): Promise<boolean> {
+    return new Promise((resolve) => {
+      const end = (hasEnded: boolean) => {
+        clearTimeout(timer);
+        resolve(hasEnded);
+      };
+      const timer = setTimeout(end, patienceMs, false);
+      this.#overtake = () => end(false);
+      if (this.#isFull) end(false);
+      void request.then(() => end(true));
+    });
   }
 
   async #request(batch: Entry<Item, Result>[]): Promise<void> {
@@ -90,7 +118,7 @@ export class Batcher<Item, Result> {
     const batch = [],
       skipped = [];
     const blockedKeys = new Set<string | undefined>();
-    const entriesMax = Math.min(this.operation.entriesMax ?? Infinity, BATCH_ENTRIES);
+    const entriesMax = this.#entriesMax;
     let size = 0;
     for (const entry of this.#entries) {
       const key = this.operation.orderKey?.(entry.item);
@@ -136,15 +164,4 @@ export class Batcher<Item, Result> {
       failed.map(() => error),
     );
   }
-}
-
-/** Waits up to `ms` for work that cannot fail, and returns whether it has ended. */
-function endsWithin(work: Promise<unknown>, ms: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const timer = setTimeout(() => resolve(false), ms);
-    void work.then(() => {
-      clearTimeout(timer);
-      resolve(true);
-    });
-  });
 }

@@ -1,7 +1,8 @@
 // Responses that are a proxy's own, or that it holds back.
 import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { it } from "node:test";
-import { standalone, until } from "./processes.js";
+import { range, standalone, until } from "./processes.js";
 import { reaches, Scene, stopOf } from "./scene.js";
 
 const server = await standalone();
@@ -73,4 +74,29 @@ it("a worker that must end in an outage names its finished job", async (t) => {
   const log = scene.warnings.join("\n");
   assert.match(log, new RegExp(`job ${run.id} has ended, but the server has not confirmed`));
   assert.doesNotMatch(log, /have not ended in time/);
+});
+
+it("a full request of acks does not wait for the response to the one before", async (t) => {
+  const scene = await Scene.open(t, server);
+  const gate = Promise.withResolvers<void>();
+  let begun = 0;
+  const meet = scene.queue.job("meet", () => {
+    begun++;
+    return gate.promise;
+  });
+  const runs = await Promise.all(range(64).map(() => meet.send()));
+  scene.work({ concurrency: 64 });
+  await until(() => begun === 64);
+
+  let requests = 0;
+  const count = (message: unknown) => {
+    if ((message as { request: { path: string } }).request.path.endsWith("/ack")) requests++;
+  };
+  subscribe("undici:request:create", count);
+  t.after(() => unsubscribe("undici:request:create", count));
+  gate.resolve();
+  // No response and no timer can come before this.
+  await new Promise((resume) => setImmediate(resume));
+  assert.equal(requests, 2);
+  await Promise.all(runs.map((run) => reaches(run, "succeeded")));
 });

@@ -27,7 +27,8 @@ def batch_size(entries: Sequence[bytes]) -> int:
 class Batcher:
     """Has one request in flight. The entries that arrive meanwhile share the next.
 
-    With `patience_s`, the next does not wait longer than that for a slow one.
+    With `patience_s`, the next does not wait longer than that for a slow one, and not at all once
+    it is full.
     """
 
     def __init__(
@@ -42,12 +43,16 @@ class Batcher:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[tuple[bytes, asyncio.Future[Fields]]] = deque()
         self._task: asyncio.Task[None] | None = None
+        # Runs while the next request waits for the one in flight.
+        self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, entry: bytes) -> asyncio.Future[Fields]:
         future = self._loop.create_future()
         self._waiting.append((entry, future))
         if not self._task or self._task.done():
             self._task = self._loop.create_task(self._flush())
+        elif self._timer and len(self._waiting) >= self._entries_max:
+            self._leave_behind()
         return future
 
     async def _flush(self) -> None:
@@ -56,14 +61,21 @@ class Batcher:
             if self._patience_s is None:
                 await self._request()
                 continue
-            timer = self._loop.call_later(self._patience_s, self._leave_behind)
+            self._timer = self._loop.call_later(self._patience_s, self._leave_behind)
             try:
                 await self._request()
             finally:
-                timer.cancel()
+                if self._task is own:
+                    self._cancel_timer()
+
+    def _cancel_timer(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None
 
     def _leave_behind(self) -> None:
-        """Lets a slow request finish by itself, while another task takes the next entries."""
+        """Lets a request finish by itself, while another task takes the next entries."""
+        self._cancel_timer()
         if slow := self._task:
             self._slow_tasks.add(slow)
             slow.add_done_callback(self._slow_tasks.discard)
