@@ -252,18 +252,20 @@ impl Streaks {
         self.0.get(&holder).filter(|streak| streak.is_failing()).map(|streak| streak.jobs)
     }
 
-    /// Returns whether a worker is failing while one that is not runs a job.
+    /// Returns whether a worker is failing while one that is not, and that stays, runs a job.
     ///
     /// The lists of members lack a poller that works in silence, and cannot tell that a worker with
     /// free slots will ask again.
     pub(in crate::core) fn has_sound_holder<'a>(
         &self,
         mut running: impl Iterator<Item = &'a Lease>,
+        is_draining: impl Fn(u32) -> bool,
     ) -> bool {
         self.0.values().any(Streak::is_failing)
             && running.any(|it| {
                 (it.client_chose_duration || it.is_adoptable())
                     && self.failed_jobs(it.holder).is_none()
+                    && !is_draining(it.holder)
             })
     }
 

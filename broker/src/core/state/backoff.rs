@@ -34,11 +34,15 @@ impl State {
         let reviewed_ms = of.health.table.lock().reviewed_ms;
         if now_ms - reviewed_ms >= REVIEW_MS {
             let ledger = of.open_ledger()?;
+            let is_draining =
+                |holder| self.holders.name(holder).is_some_and(|id| self.is_draining(of, &id));
             of.health.update(|table| {
                 (table.reviewed_ms, table.soundest_holder) = (now_ms, None);
                 table.streaks.review(now_ms, ledger.leased(now_ms));
-                table.has_sound_member =
-                    table.streaks.has_sound_holder(ledger.leased(now_ms)).then_some(true);
+                table.has_sound_member = table
+                    .streaks
+                    .has_sound_holder(ledger.leased(now_ms), is_draining)
+                    .then_some(true);
             });
         }
         of.health.update(|HealthTable { streaks, has_sound_member, .. }| {
@@ -149,7 +153,15 @@ impl State {
         let readers = self.members.lock().readers(now_ms, &of.group_name, topic);
         readers
             .into_iter()
-            .filter(move |id| self.drains.find(of.group, Some(id.as_str())).is_none())
+            .filter(move |id| !self.is_draining(of, id))
             .map(move |id| self.holders.find(Some(id.as_str())))
+    }
+
+    /// Returns whether a worker takes no more jobs, as the operator or the worker itself has said.
+    ///
+    /// In a deploy, the old workers may run their last jobs for hours, and would take no retry.
+    fn is_draining(&self, of: &GroupTopic, client: &str) -> bool {
+        self.drains.find(of.group, Some(client)).is_some()
+            || self.members.lock().has_announced_drain(&of.group_name, client)
     }
 }

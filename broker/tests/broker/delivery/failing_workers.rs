@@ -1,13 +1,16 @@
 //! A worker that fails different jobs in a row backs off, if another one could do them.
 
+use serde_json::json;
+use waybill_protocol::internal::schedules::{Declaration, Owner, ScheduleRequest};
 use waybill_protocol::job::JobOutcome;
-use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     Command, NAMED_BY_CLIENT, NotificationRequestHeader, NotificationResponseHeader,
     PopMessageRequestHeader, SubscriptionGroupConfig,
 };
 
-use crate::jobs::report;
+use crate::jobs::{report, reports};
+use crate::schedules::create_queue;
 use crate::support::{Got, Rig};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -104,6 +107,54 @@ async fn a_poller_that_works_in_silence_is_a_sound_member() {
     rig.clock.advance(120_000);
     fail(&rig, "sick", 5, HOUR_MS).await;
     assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 1);
+}
+
+/// Returns the jobs that a failing worker gets, once its busy peer `old` has had this notice.
+async fn jobs_beside_old_worker(notice: Option<Command>) -> usize {
+    let rig = Rig::new();
+    rig.ok(create_queue(json!({}))).await;
+    for number in 0..20 {
+        rig.send("q", &number.to_string()).await;
+    }
+    let receive = async |client: &str, max| {
+        let client_id = Some(client.into());
+        let header =
+            PopMessageRequestHeader { client_id, ..rig.pop_command("q", "q", max, HOUR_MS) };
+        let mut command = Command::request(request::POP_MESSAGE).with_header(&header);
+        command.ext.set(NAMED_BY_CLIENT, "true");
+        rig.got(&rig.ok(command).await)
+    };
+    assert_eq!(receive("old@1", 1).await.len(), 1);
+    let jobs = receive("new@1", 5).await;
+    let failure = || JobOutcome::Retry { delay_ms: Some(HOUR_MS) }.into();
+    let mut failures = reports(jobs.iter().map(|job| (job, failure())));
+    failures.ext.set("consumerGroup", "q");
+    failures.ext.set("topic", "q");
+    rig.ok(failures).await;
+    if let Some(notice) = notice {
+        rig.ok(notice).await;
+    }
+    rig.clock.advance(100);
+    receive("new@1", 5).await.len()
+}
+
+#[tokio::test]
+async fn no_job_is_left_to_a_worker_that_drains() {
+    assert_eq!(jobs_beside_old_worker(None).await, 1);
+
+    let list = json!({ "group": "q", "workers": { "old": {} } });
+    let from_operator = Command::request(own::DRAIN_WORKERS).with_body(list.to_string());
+    assert_eq!(jobs_beside_old_worker(Some(from_operator)).await, 5);
+
+    let from_worker = ScheduleRequest::Declare(Declaration {
+        owner: Owner::Code,
+        schedules: Vec::new(),
+        is_start: false,
+        tick: None,
+        worker: Some("old@1".into()),
+        is_leaving: true,
+    });
+    assert_eq!(jobs_beside_old_worker(Some(from_worker.command("q"))).await, 5);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The workers that have said that they take no more jobs, for views. Pure.
+//! The workers that have said that they take no more jobs. Pure.
 //!
 //! A worker with a free slot shows its drain by no longer asking for jobs. A full one does not ask
 //! anyway, so only its own notice tells it from a busy one.
