@@ -72,7 +72,11 @@ pub(super) struct Member {
     subscribed: String,
     /// Grows to one more than [`TOPICS_MAX`].
     topics: Vec<String>,
+    /// As of its last receive, which applies the group's setting.
     slots: Slots,
+    /// The concurrency that its session has stated. After a restart of the sidecar, a worker's
+    /// receive may come before its stream, and be its last for hours.
+    stated_slots: Option<usize>,
     share: Option<SlotShare>,
     /// Its open receives, and those of them that wait because of a suspect.
     pub(super) receives: usize,
@@ -103,9 +107,9 @@ impl Member {
 
     fn observe(&self, kind: &ClientKind, (usage, has_several_jobs): MemberLoad) -> MemberReport {
         let slots = match self.slots {
-            Slots::Exact(slots) => Some(slots),
-            Slots::Auto => usage.map(|usage| usage.slots),
-            Slots::Unlimited => None,
+            Slots::Exact(most) => Some(self.stated_slots.map_or(most, |stated| stated.min(most))),
+            Slots::Auto => self.stated_slots.or(usage.map(|usage| usage.slots)),
+            Slots::Unlimited => self.stated_slots,
         };
         let is_asking = self.receives > 0 || self.has_received;
         // The leases of a stateless client end unnoticed until its next receive.
@@ -125,7 +129,7 @@ impl Member {
             group: self.group.clone(),
             topics: if self.topics.len() > TOPICS_MAX { Vec::new() } else { self.topics.clone() },
             slots: slots.and_then(|slots| slots.try_into().ok()),
-            is_auto: self.slots == Slots::Auto,
+            is_auto: self.slots == Slots::Auto && self.stated_slots.is_none(),
             is_remoting: matches!(kind, ClientKind::Remoting(_)),
             has_several_jobs,
             share: self.share,
@@ -174,7 +178,7 @@ impl MemberTable {
         self.clients.get(client).is_some_and(|client| client.kind == ClientKind::Session)
     }
 
-    /// Adds a client to a group, unless the table is full. A known member keeps its slots.
+    /// Adds a client to a group, unless the table is full.
     pub(super) fn join(&mut self, now_ms: i64, kind: ClientKind, terms: MemberTerms<'_>) {
         if let Some(client) = self.clients.get_mut(terms.client) {
             client.kind = kind.clone();
@@ -182,6 +186,10 @@ impl MemberTable {
         let number = self.find_or_add(now_ms, Some(kind), terms);
         if let Some(member) = number.and_then(|number| self.member(number)) {
             member.subscribe(terms.subscribed);
+            member.stated_slots = match terms.slots {
+                Slots::Exact(slots) => Some(slots),
+                Slots::Auto | Slots::Unlimited => None,
+            };
         }
     }
 

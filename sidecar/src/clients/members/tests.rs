@@ -113,6 +113,21 @@ async fn only_a_state_that_lasts_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_that_comes_after_the_last_receive_states_the_slots() {
+    for of_group in [Slots::Unlimited, Slots::Auto, Slots::Exact(20)] {
+        let rig = Rig::start();
+        let members = rig.sessions.members();
+        let terms = MemberTerms { client: "c", group: "g", subscribed: "", slots: of_group };
+        drop(members.begin_receive(Some(ClientKind::Session), terms, "t"));
+        members.join(ClientKind::Session, MemberTerms { slots: Slots::Exact(8), ..terms });
+        rig.broker.lock().leases = 8;
+        rig.pass(1_010).await;
+        assert_eq!(rig.states(), [MemberState::Full], "{of_group}");
+        assert_eq!(rig.broker.lock().list.members[0].slots, Some(8), "{of_group}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_broker_that_has_lost_the_list_gets_it_again() {
     let rig = Rig::start();
     let _open = rig.receive("g");
