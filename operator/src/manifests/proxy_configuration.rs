@@ -118,7 +118,7 @@ pub fn configuration(
     })?;
     let lines: String = keys.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
     let whose = format!("{}/{}", proxy.namespace().unwrap_or_default(), proxy.name_any());
-    let text =
+    let mut text =
         format!("# Made by waybill-operator from Proxy {whose}; edits are put back.\n{lines}");
     // Hash only non-default values, so that a key added in a later version restarts no pods.
     let restart_hash: Vec<String> = Config::keys()
@@ -131,6 +131,11 @@ pub fn configuration(
         Some(Authorities::Pem(text)) => Some(text.clone()),
         _none => None,
     };
+    // Pods get their files at once only if this text changes. A Broker that is created again, as for
+    // a restore, has a new CA and the same settings.
+    if let Some(authorities) = &authorities {
+        text += &format!("# {BROKER_AUTHORITIES} has the hash {}.\n", hash::of(authorities));
+    }
     Ok(Configuration {
         hash: hash::of(&text),
         restart_hash: hash::of(&restart_hash.concat()),

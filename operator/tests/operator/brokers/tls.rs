@@ -183,8 +183,15 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
 
     // A renewed CA is distributed; a missing one does not turn verification off.
     let (renewed, _) = certificate();
+    let before = proxies.configuration();
     put_secret(rig, Some(&renewed));
     proxies.reconcile().await;
+    assert_ne!(
+        proxies.configuration(),
+        before,
+        "so the pods count as outdated, and get it at once"
+    );
+    assert_eq!(proxies.made("deployments")["spec"]["template"], template);
     assert_eq!(proxies.made("configmaps")["data"]["broker-ca.crt"], json!(renewed));
     rig.api.delete("secrets", "cert");
     proxies.reconcile().await;
