@@ -3,9 +3,11 @@ package waybill
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -105,6 +107,7 @@ type Queue struct {
 	ends     batcher[string, poll]
 
 	openAt       atomic.Pointer[connection] // the server that is known to have the queue
+	warnings     atomic.Pointer[[]string]   // of its last answer to the settings
 	jobTimeoutMs atomic.Int64
 	hasExplained atomic.Bool // a long wait for a result
 
@@ -179,6 +182,25 @@ func (q *Queue) open(ctx context.Context) error {
 	if err != nil || q.openAt.Load() == connection {
 		return err
 	}
+	return q.put(ctx, connection)
+}
+
+// restate makes one try to state the settings again. It returns false in an outage.
+func (q *Queue) restate(ctx context.Context) bool {
+	connection, err := q.client.connection()
+	if err == nil {
+		err = q.put(ctx, connection)
+	}
+	if errors.Is(err, ErrUnavailable) || ctx.Err() != nil {
+		return false
+	}
+	if err != nil {
+		q.client.logger().Warn("waybill: cannot state the settings again", "queue", q.name, "error", err)
+	}
+	return true
+}
+
+func (q *Queue) put(ctx context.Context, connection *connection) error {
 	var description struct {
 		APILevel int
 		Settings struct{ JobTimeoutMs int64 }
@@ -191,7 +213,9 @@ func (q *Queue) open(ctx context.Context) error {
 	if description.APILevel < apiLevel {
 		return serverTooOld()
 	}
-	q.client.passOn(description.Warnings)
+	logged := orZero(q.warnings.Swap(&description.Warnings))
+	isLogged := func(warning string) bool { return slices.Contains(logged, warning) }
+	q.client.passOn(slices.DeleteFunc(slices.Clone(description.Warnings), isLogged))
 	q.jobTimeoutMs.Store(cmp.Or(description.Settings.JobTimeoutMs, millis(defaultJobTimeout)))
 	q.openAt.Store(connection)
 	return nil

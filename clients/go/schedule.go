@@ -107,6 +107,7 @@ func (w *worker) keepSchedules(q *Queue, onTried func()) error {
 		}
 	}
 	var logged []string
+	areSettingsDue := false
 	for isFirst := true; w.intake.Err() == nil; {
 		var response struct{ Warnings []string }
 		err := state(map[string]any{"start": isFirst, "schedules": list}, &response)
@@ -128,7 +129,19 @@ func (w *worker) keepSchedules(q *Queue, onTried func()) error {
 		}
 		logged = response.Warnings
 		onTried()
-		sleep(w.intake, pause)
+		if areSettingsDue {
+			pause = listRetryPause
+		}
+		select {
+		case <-w.reopenings[q]:
+			areSettingsDue = true
+		case <-time.After(pause):
+		case <-w.intake.Done():
+		}
+		// The server may have lost its data, and a sender may have created the queue again.
+		if areSettingsDue && w.intake.Err() == nil {
+			areSettingsDue = !q.restate(w.intake)
+		}
 	}
 	// A worker may finish its last job hours after a deploy, and then no longer speaks for the code.
 	// If this call fails, the list ends with the session, or when the next one is overdue.

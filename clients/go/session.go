@@ -100,6 +100,7 @@ func (s *session) hold(
 ) {
 	var streams sync.WaitGroup
 	defer streams.Wait()
+	var isBroken atomic.Bool
 	// The next stream overlaps the last third of this one.
 	holdTime := time.Duration(s.terms.ForMs)*time.Millisecond*2/3 - reopenPause
 	for ctx.Err() == nil {
@@ -113,12 +114,16 @@ func (s *session) hold(
 				switch next.name {
 				case "ready":
 					due.Reset(holdTime - time.Since(began))
+					if isBroken.Swap(false) {
+						onEvent(event{name: "reopened"})
+					}
 				case "ping":
 					onPing()
 				}
 				onEvent(next)
 			})
 			if errors.Is(err, ErrUnavailable) {
+				isBroken.Store(true)
 				s.client.warnRarely("waybill: a worker's stream has failed, retrying", "error", err)
 			} else if err != nil && ctx.Err() == nil {
 				onRejection(err)
@@ -137,6 +142,12 @@ func (s *session) hold(
 			case <-ended:
 				sleep(ctx, reopenPause)
 			}
+		}
+		// A server that stops ends its streams without an error.
+		select {
+		case <-ended:
+			isBroken.Store(true)
+		default:
 		}
 	}
 }

@@ -19,7 +19,7 @@ const (
 	errorBytesMax = 64 << 10
 )
 
-// event is one of a session's stream.
+// event is one of a session's stream, or the library's own "reopened".
 type event struct {
 	name     string
 	Delivery string

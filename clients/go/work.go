@@ -70,6 +70,7 @@ func newWorker(ctx context.Context, options WorkOptions, queues []*Queue) (*work
 		options:    options,
 		client:     queues[0].client,
 		queues:     map[string]*Queue{},
+		reopenings: map[*Queue]chan struct{}{},
 		slots:      map[*slot]struct{}{},
 		kept:       map[string]struct{}{},
 		earlyStops: map[string]StopReason{},
@@ -80,6 +81,7 @@ func newWorker(ctx context.Context, options WorkOptions, queues []*Queue) (*work
 			return nil, fmt.Errorf(format, queue.name)
 		}
 		w.queues[queue.name] = queue
+		w.reopenings[queue] = make(chan struct{}, 1)
 	}
 	var err error
 	if w.session, err = newSession(queues, options.Concurrency); err != nil {
@@ -134,6 +136,13 @@ func (w *worker) onEvent(next event) {
 				w.logger().Info("waybill: a worker works on a queue", "queue", name)
 			}
 			w.plan()
+		}
+	case "reopened":
+		for _, reopening := range w.reopenings {
+			select {
+			case reopening <- struct{}{}:
+			default:
+			}
 		}
 	case "stop":
 		w.stopDelivery(next.Delivery, next.Reason)

@@ -36,6 +36,8 @@ type worker struct {
 	queues   map[string]*Queue
 	session  *session
 	reporter *reporter
+	// Each has a value once a broken stream is open again.
+	reopenings map[*Queue]chan struct{}
 
 	life      context.Context // ends before the session closes
 	end       context.CancelFunc

@@ -30,6 +30,7 @@ export class RemoteQueue {
   #description?: Description;
   /** Unlike the description, they stay while a missing queue is created again. */
   #settings: Description["settings"] = {};
+  #warnings: string[] = [];
 
   constructor(
     readonly connection: Connection,
@@ -51,18 +52,35 @@ export class RemoteQueue {
 
   /** Creates the queue unless it is known to exist. */
   async create(signal?: AbortSignal): Promise<Description> {
-    if (!this.#description) {
-      const path = `/queues/${this.name}`;
-      const description = await this.connection.request<Description>(path, this.settings, {
-        method: "PUT",
-        signal,
-      });
-      if ((description.apiLevel ?? 0) < API_LEVEL) throw serverTooOld();
-      this.#description = description;
-      this.#settings = this.#description.settings;
-      for (const warning of this.#description.warnings ?? []) this.connection.warnRarely(warning);
+    return this.#description ?? this.#put(signal);
+  }
+
+  /** Makes one try to state the settings again. Returns false in an outage. */
+  async restate(signal: AbortSignal): Promise<boolean> {
+    try {
+      await this.#put(signal);
+    } catch (error) {
+      if (error instanceof Unavailable || signal.aborted) return false;
+      this.connection.warn(`cannot state the settings of ${this.name} again: ${String(error)}`);
     }
-    return this.#description;
+    return true;
+  }
+
+  async #put(signal?: AbortSignal): Promise<Description> {
+    const path = `/queues/${this.name}`;
+    const description = await this.connection.request<Description>(path, this.settings, {
+      method: "PUT",
+      signal,
+    });
+    if ((description.apiLevel ?? 0) < API_LEVEL) throw serverTooOld();
+    this.#description = description;
+    this.#settings = description.settings;
+    const warnings = description.warnings ?? [];
+    for (const warning of warnings) {
+      if (!this.#warnings.includes(warning)) this.connection.warnRarely(warning);
+    }
+    this.#warnings = warnings;
+    return description;
   }
 
   /** Changes settings, by default to the stated ones. It creates a queue that is missing. */

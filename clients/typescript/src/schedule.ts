@@ -131,14 +131,22 @@ export async function declare(
  * @internal Repeats a worker's list. An empty one matters too: it ends those of older code.
  *
  * A worker may finish its last job hours after a deploy, so it withdraws its list when it drains.
+ * The signal of `nextReopening` aborts when a broken stream is open again.
  */
 export async function keepDeclared(
   queue: RemoteQueue,
   schedules: Map<string, Declared>,
-  worker: { session: string; signal: AbortSignal; draining: AbortSignal },
+  worker: {
+    session: string;
+    signal: AbortSignal;
+    draining: AbortSignal;
+    nextReopening: () => AbortSignal;
+  },
   onTried: () => void,
 ): Promise<void> {
-  const { session, signal, draining } = worker;
+  const { session, signal, draining, nextReopening } = worker;
+  let reopening = nextReopening();
+  let areSettingsDue = false;
   let stated: Declared[] | undefined;
   let logged: string[] = [];
   while (!draining.aborted) {
@@ -161,7 +169,11 @@ export async function keepDeclared(
     for (const warning of warnings) if (!logged.includes(warning)) queue.connection.warn(warning);
     logged = warnings;
     onTried();
-    await pause(pauseMs, draining);
+    await pause(areSettingsDue ? RETRY_MS : pauseMs, AbortSignal.any([draining, reopening]));
+    areSettingsDue ||= reopening.aborted;
+    reopening = nextReopening();
+    // The server may have lost its data, and a sender may have created the queue again.
+    if (areSettingsDue && !draining.aborted) areSettingsDue = !(await queue.restate(draining));
   }
   // Without this call, the list ends with the session, or when the next one is overdue.
   if (signal.aborted) return;

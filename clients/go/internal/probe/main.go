@@ -208,9 +208,10 @@ func work(concurrency string, names []string) error {
 	if err != nil {
 		return err
 	}
+	limit, _ := strconv.Atoi(os.Getenv("PROBE_LIMIT")) // Without one, 0 states nothing.
 	var queues []*waybill.Queue
 	for index, name := range names {
-		queues = append(queues, waybill.NewQueue(name, nil))
+		queues = append(queues, waybill.NewQueue(name, &waybill.QueueOptions{ConcurrencyLimit: limit}))
 		script := define(queues[index])
 		if cron := os.Getenv("PROBE_CRON"); cron != "" && index == 0 {
 			script.Schedule(cron, arguments{Steps: []string{}, Value: []byte(`"tick"`)}, nil)

@@ -64,6 +64,7 @@ class Channel(ABC):
         self.queue, self.transport, self._find = queue, transport, find
         self.path = f"topics/{queue.name}/groups/{queue.name}"
         self._settings: Fields | None = None
+        self._warnings: list[str] = []
         self._explained_at = -math.inf
 
     @functools.cached_property
@@ -98,13 +99,30 @@ class Channel(ABC):
     async def declare(self) -> Fields:
         """Creates the queue unless it is known to exist, and returns its effective settings."""
         if (settings := self._settings) is None:
-            name, stated = self.queue
-            response = await self.transport.call("PUT", f"queues/{name}", stated)
-            if response.get("apiLevel", 0) < API_LEVEL:
-                raise server_too_old()
-            for warning in response.get("warnings", ()):
+            settings = await self._put()
+        return settings
+
+    async def restate(self) -> bool:
+        """Makes one try to state the settings again. Returns False in an outage."""
+        try:
+            await self._put()
+        except Unavailable:
+            return False
+        except Error as error:
+            log.warning("cannot state the settings of %s again: %s", self.queue.name, error)
+        return True
+
+    async def _put(self) -> Fields:
+        path = f"queues/{self.queue.name}"
+        response = await self.transport.call("PUT", path, self.queue.settings)
+        if response.get("apiLevel", 0) < API_LEVEL:
+            raise server_too_old()
+        warnings = response.get("warnings", [])
+        for warning in warnings:
+            if warning not in self._warnings:
                 log.warning("%s", warning)
-            settings = self._settings = dict(response["settings"])
+        self._warnings = warnings
+        settings = self._settings = dict(response["settings"])
         return settings
 
     async def update(self, changes: Fields) -> None:

@@ -70,6 +70,7 @@ class Keeping:
         # By the key of a delivery: the time from which the worker is known to have seen its stop.
         self._told_at: dict[int, float] = {}
         self._had_jobs_at = -math.inf
+        self._broken_sessions: set[str] = set()
 
     async def run(self) -> None:
         endpoints = {session.endpoint for session in self._order.sessions}
@@ -102,13 +103,18 @@ class Keeping:
         # The next stream overlaps the last third of this one.
         hold_s = session.stream_ms / 1000 * 2 / 3 - RETRY_S
         ready_s = min(READY_S, hold_s)
+        reading: asyncio.Task[None] | None = None
         while True:
             # Each new stream tells the server that the worker lives.
             await _parent.wait_while_stopped(self._order.parent)
+            # A server that stops ends its streams without an error.
+            if reading and reading.done():
+                self._broken_sessions.add(session.name)
             opened_at = time.monotonic()
             ready = asyncio.Event()
             ping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            ends = [self._spawn(self._read_stream(session, ready, ping)), ping]
+            reading = self._spawn(self._read_stream(session, ready, ping))
+            ends = [reading, ping]
             # If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
             await asyncio.wait(ends, timeout=ready_s, return_when=asyncio.FIRST_COMPLETED)
             if ready.is_set():
@@ -149,6 +155,9 @@ class Keeping:
             async for kind, data in events:
                 if kind == "ready":
                     ready.set()
+                    if name in self._broken_sessions:
+                        self._broken_sessions.remove(name)
+                        emit(Event(name, "reopened"))
                 if kind == "ping" and not ping.done():
                     ping.set_result(None)
                 if kind not in ("ready", "stop", "drain", "ending"):
@@ -158,6 +167,7 @@ class Keeping:
                     self._note_stop(session, event)
                 emit(event)
         except Error as error:
+            self._broken_sessions.add(name)
             if isinstance(error, Rejected) and not is_queue_missing(error):
                 emit(Event(name, "rejected", message=str(error), code=error.code))
             else:

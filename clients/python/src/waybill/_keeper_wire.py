@@ -28,7 +28,7 @@ class KeeperOrder(msgspec.Struct):
 
 
 class Event(msgspec.Struct, rename="camel", omit_defaults=True):
-    """An event of docs/sessions.md, or the keeper's own `broken` or `rejected`."""
+    """An event of docs/sessions.md, or the keeper's own `broken`, `reopened` or `rejected`."""
 
     session: str
     kind: str

@@ -118,12 +118,15 @@ async def keep_declared(
     worker: str,
     is_draining: asyncio.Event,
     has_tried: asyncio.Event,
+    has_news: asyncio.Event,
 ) -> None:
     """Repeats a worker's list. An empty one matters too: it ends the schedules of older code.
 
     A worker may finish its last job hours after a deploy, so it withdraws its list when it drains.
+    `has_news` is set at the drain, and when a broken stream is open again.
     """
     is_start = True
+    are_settings_due = False
     logged: list[str] = []
     while not is_draining.is_set():
         pause_s = LIST_INTERVAL_S
@@ -146,7 +149,12 @@ async def keep_declared(
         logged = warnings
         has_tried.set()
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(is_draining.wait(), pause_s)
+            await asyncio.wait_for(has_news.wait(), RETRY_S if are_settings_due else pause_s)
+            has_news.clear()
+            are_settings_due = True
+        # The server may have lost its data, and a sender may have created the queue again.
+        if are_settings_due and not is_draining.is_set():
+            are_settings_due = not await channel.restate()
     has_tried.set()
     await announce_drain(channel, worker)
 

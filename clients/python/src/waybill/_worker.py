@@ -70,6 +70,7 @@ class Worker:
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_draining = self._was_interrupted = False
         self._has_closed_feeds = asyncio.Event()
+        self._has_news = {feed: asyncio.Event() for feed in feeds}
         self._has_ended = asyncio.Event()
         self._error: BaseException | None = None
 
@@ -166,7 +167,9 @@ class Worker:
             tried = asyncio.Event()
             first_lists.append(tried)
             name = feed.session.name
-            self._spawn(keep_declared(feed.channel, schedules, name, self._has_closed_feeds, tried))
+            closed = self._has_closed_feeds
+            news = self._has_news[feed]
+            self._spawn(keep_declared(feed.channel, schedules, name, closed, tried, news))
         # The first list cancels the waiting jobs of schedules that the code has lost or changed.
         with contextlib.suppress(TimeoutError):
             for tried in first_lists:
@@ -283,6 +286,10 @@ class Worker:
     def _on_event(self, event: Event) -> None:
         if event.kind == "stop":
             self._on_stop(event)
+        elif event.kind == "reopened":
+            for feed in self._feeds:
+                if feed.session.name == event.session:
+                    self._has_news[feed].set()
         elif event.kind == "drain":
             self._on_pod_deleted()
         elif event.kind == "ending":
@@ -321,6 +328,8 @@ class Worker:
         self._is_draining = True
         self._receiver.is_open = False
         self._has_closed_feeds.set()
+        for news in self._has_news.values():
+            news.set()
 
     def _end_if_drained(self) -> None:
         if self._is_draining and all(attempt.is_hung for attempt in self._attempts.values()):

@@ -51,6 +51,7 @@ export type Order =
 
 export type SessionEvent =
   | { event: "ready" }
+  | { event: "reopened" }
   | ({ event: "stop" } & Stop)
   | { event: "drain" }
   | { event: "ending"; inMs: number; receivedAt: number }

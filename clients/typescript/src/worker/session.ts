@@ -45,7 +45,7 @@ export class Session {
   readonly sources: ReadonlyMap<string, Source>;
   readonly first: RemoteQueue;
   readonly earlyStops = new EarlyStops();
-  readonly #name: string;
+  readonly name: string;
   /** Unset for a single queue, whose calls have its name in their paths. */
   readonly #queues?: string[];
   readonly #close: SessionTerms["close"];
@@ -55,7 +55,7 @@ export class Session {
     const { name, concurrency, hasJobs, onEvent } = options;
     this.sources = new Map(sources.map((source) => [source.queue.name, source]));
     this.first = (sources[0] as Source).queue;
-    this.#name = name;
+    this.name = name;
     const queues = (this.#queues = sources.length > 1 ? [...this.sources.keys()] : undefined);
     const path = queues ? "/sessions" : `/groups/${this.first.name}/sessions`;
     this.#close = queues
@@ -78,11 +78,11 @@ export class Session {
     signal: AbortSignal,
   ): Promise<wire.Received[]> {
     const queues = this.#queues;
-    if (!queues) return this.first.receive({ ...request, session: this.#name }, signal);
+    if (!queues) return this.first.receive({ ...request, session: this.name }, signal);
     for (const { queue } of this.sources.values()) await queue.create(signal);
     try {
       const response = await this.first.connection.request<{ messages: wire.Received[] }>(
-        `/sessions/${this.#name}/receive`,
+        `/sessions/${this.name}/receive`,
         { ...request, queues },
         { waitMs: request.waitMs, signal },
       );
@@ -96,7 +96,7 @@ export class Session {
 
   /** Returns the same receive as a part of an ack. */
   next(max: number, attemptId: string): wire.NextJobs {
-    const session = this.#name;
+    const session = this.name;
     const queues = this.#queues;
     return queues
       ? { session, queues, max, attemptId }

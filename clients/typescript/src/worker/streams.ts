@@ -16,6 +16,7 @@ export async function holdStreams(
   signal: AbortSignal,
   onEvent: (event: SessionEvent) => void,
 ): Promise<void> {
+  let isBroken = false;
   const readStream = async (onReady: () => void, onPing: () => void) => {
     try {
       const own = await openSocket(target, signal).catch((error: unknown) => {
@@ -23,12 +24,17 @@ export async function holdStreams(
       });
       const options = { body: { ...body, ...own.ends }, signal, own };
       for await (const event of readEvents<StreamEvent>(target, path, options)) {
-        if (event.event === "ready") onReady();
+        if (event.event === "ready") {
+          onReady();
+          if (isBroken) onEvent({ event: "reopened" });
+          isBroken = false;
+        }
         if (event.event === "ping") onPing();
         else onEvent(event.event === "ending" ? { ...event, receivedAt: Date.now() } : event);
       }
     } catch (error) {
       if (signal.aborted) return;
+      isBroken = true;
       const code = error instanceof Rejected ? error.code : undefined;
       onEvent({ event: "broken", message: (error as Error).message, code });
     }
@@ -43,12 +49,16 @@ export async function holdStreams(
     const openedAt = performance.now();
     let isReady = false;
     let isPinged = false;
+    let hasEnded = false;
     const reading = new Promise<true>((resolve) => {
       const onPing = () => {
         isPinged = true;
         resolve(true);
       };
-      void readStream(() => (isReady = true), onPing).then(() => resolve(true));
+      void readStream(() => (isReady = true), onPing).then(() => {
+        hasEnded = true;
+        resolve(true);
+      });
     });
     // If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
     await Promise.race([reading, pause(readyMs)]);
@@ -58,5 +68,7 @@ export async function holdStreams(
       if (isOver || ageMs >= holdMs || Atomics.load(hasJobs, 0)) break;
     }
     if (!isPinged) await pause(RETRY_MS);
+    // A server that stops ends its streams without an error.
+    if (hasEnded) isBroken = true;
   }
 }

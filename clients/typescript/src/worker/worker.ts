@@ -58,6 +58,8 @@ export class Worker {
   /** The outcomes that await their response, with their jobs. */
   readonly #unsettled = new Map<Outcome, wire.Received>();
   readonly #disconnected = new Set<Session>();
+  /** By the name of a session. Each is aborted and dropped when a broken stream is open again. */
+  readonly #reopenings = new Map<string, AbortController>();
   readonly #hasJobs = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #next = new NextJobs({
     reserve: (attemptId) => {
@@ -160,7 +162,9 @@ export class Worker {
     if (this.#state !== "starting") return;
     const draining = this.#draining.signal;
     const firstLists = this.#groups.flatMap((group, index) => {
-      const worker = { session: this.#sessionName(index), signal, draining };
+      const session = this.#sessionName(index);
+      const nextReopening = () => this.#nextReopening(session);
+      const worker = { session, signal, draining, nextReopening };
       return group.map(
         ({ queue, definitions }) =>
           new Promise<void>((onTried) => {
@@ -176,6 +180,12 @@ export class Worker {
       await pause(REFRESH_INTERVAL_MS, signal);
       for (const { queue } of this.#sources) void queue.refreshSettings(signal);
     }
+  }
+
+  #nextReopening(session: string): AbortSignal {
+    const reopening = this.#reopenings.get(session) ?? new AbortController();
+    this.#reopenings.set(session, reopening);
+    return reopening.signal;
   }
 
   #newRunner(keeper: Keeper): Runner {
@@ -214,6 +224,9 @@ export class Worker {
   #onEvent(session: Session, event: SessionEvent): void {
     if (event.event === "ready") {
       this.#onReady(session);
+    } else if (event.event === "reopened") {
+      this.#reopenings.get(session.name)?.abort();
+      this.#reopenings.delete(session.name);
     } else if (event.event === "stop") {
       const job = this.#running
         .values()

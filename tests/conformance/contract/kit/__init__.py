@@ -2,4 +2,6 @@
 
 import pytest
 
-pytest.register_assert_rewrite("contract.kit.cases", "contract.kit.values", "contract.kit.trial")
+pytest.register_assert_rewrite(
+    "contract.kit.cases", "contract.kit.reopening", "contract.kit.values", "contract.kit.trial"
+)

@@ -40,7 +40,11 @@ public class Probe {
   }
 
   static void work(int concurrency, List<String> names) {
+    String limit = System.getenv("PROBE_LIMIT");
     for (String name : names) {
+      if (limit != null) {
+        CLIENT.queue(name, new QueueSettings().concurrencyLimit(Integer.parseInt(limit)));
+      }
       script(name).handle((script, job) -> run(script(name), script, job));
     }
     JobQueue[] queues = names.stream().map(CLIENT::queue).toArray(JobQueue[]::new);

@@ -83,7 +83,9 @@ if (mode === "call") {
     say(await answer(script, parse(line)).catch(explain));
   }
 } else {
-  const queues = words.slice(1).map((name) => new waybill.Queue(name));
+  const limit = process.env.PROBE_LIMIT;
+  const settings = limit ? { concurrencyLimit: Number(limit) } : {};
+  const queues = words.slice(1).map((name) => new waybill.Queue(name, settings));
   const [script] = queues.map(define);
   const cron = process.env.PROBE_CRON;
   if (cron) queues[0].schedule(cron, script.call({ steps: [], value: "tick" }));

@@ -112,7 +112,9 @@ def call(name: str) -> None:
 
 
 def work(concurrency: str, *names: str) -> None:
-    queues = [waybill.Queue(name) for name in names]
+    limit = os.environ.get("PROBE_LIMIT")
+    settings: dict[str, Any] = {"concurrency_limit": int(limit)} if limit else {}
+    queues = [waybill.Queue(name, **settings) for name in names]
     scripts = [define(queue) for queue in queues]
     if cron := os.environ.get("PROBE_CRON"):
         queues[0].schedule(cron, scripts[0].call([], "tick"))

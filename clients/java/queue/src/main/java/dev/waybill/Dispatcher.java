@@ -41,6 +41,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
   final Session session;
   final AtomicReference<Throwable> failure = new AtomicReference<>();
   private final Map<String, JobQueue> queues = new HashMap<>();
+  private final List<ScheduleList> lists;
   private final Settings settings;
   private final Slots slots;
   private final NextJobs nextJobs;
@@ -56,6 +57,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
     served.forEach(queue -> queues.put(queue.name(), queue));
     session =
         new Session(served.stream().map(queue -> queue.remote).toList(), settings.concurrency());
+    lists = served.stream().map(queue -> new ScheduleList(queue, session.name)).toList();
     slots = new Slots(settings.concurrency());
     Connection connection = served.get(0).remote.connection;
     nextJobs = new NextJobs(connection, session, slots, this);
@@ -82,7 +84,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
 
   /** Takes no new jobs, and lets the running ones finish. */
   void drain() {
-    if (slots.drain() && !slots.drained.isDone()) {
+    if (endIntake() && !slots.drained.isDone()) {
       Log.LOGGER.info("worker {} finishes its running jobs", session.name);
       drainTimer = Threads.after(settings.drainTimeoutMs(), this::stopJobs);
     }
@@ -90,7 +92,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
 
   /** Stops the running jobs, which then resume on other workers. */
   void stopJobs() {
-    slots.drain();
+    endIntake();
     if (isStopping.getAndSet(true)) {
       return;
     }
@@ -126,8 +128,20 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
   }
 
   @Override
+  public void onReopening() {
+    lists.forEach(ScheduleList::wake);
+  }
+
+  @Override
   public void onRefusal(RejectedException error) {
     fail(error);
+  }
+
+  /** Returns false if the drain has begun earlier. */
+  private boolean endIntake() {
+    boolean isNew = slots.drain();
+    lists.forEach(ScheduleList::wake);
+    return isNew;
   }
 
   private void start() throws InterruptedException {
@@ -139,7 +153,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
     }
     // The first list cancels the waiting jobs of schedules that this code has dropped or changed.
     CountDownLatch firstLists = new CountDownLatch(queues.size());
-    queues.values().forEach(queue -> spawn(() -> stateSchedules(queue, firstLists)));
+    lists.forEach(list -> spawn(() -> stateSchedules(list, firstLists)));
     firstLists.await(FIRST_LIST_MS, TimeUnit.MILLISECONDS);
     spawn(() -> session.hold(this));
     session.awaitOpen();
@@ -153,13 +167,16 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
   }
 
   /** A worker may finish its last job hours after a deploy, and no longer speaks for the code. */
-  private void stateSchedules(JobQueue queue, CountDownLatch firstLists)
+  private void stateSchedules(ScheduleList list, CountDownLatch firstLists)
       throws InterruptedException {
-    ScheduleList list = new ScheduleList(queue, session.name);
     long pauseMs = list.state();
     firstLists.countDown();
-    while (!slots.awaitDrain(pauseMs)) {
-      pauseMs = list.state();
+    list.pause(pauseMs);
+    while (!slots.isDraining()) {
+      list.restateDueSettings();
+      if (!slots.isDraining()) {
+        list.pause(list.state());
+      }
     }
     list.withdraw();
   }
@@ -295,7 +312,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
    * called it. The JVM has no event for a call during a shutdown, so a drain looks at the stacks.
    */
   private void failExitingJobs() throws InterruptedException {
-    slots.awaitDrain(Connection.FOR_EVER);
+    slots.awaitDrain();
     while (!slots.drained.isDone()) {
       for (Job job : slots.atLeast(Slots.Condition.RUNNING)) {
         if (job.isExiting()) {

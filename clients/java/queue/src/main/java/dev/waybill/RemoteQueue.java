@@ -2,6 +2,7 @@ package dev.waybill;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.util.ArrayList;
 import java.util.List;
 
 /** The calls about one queue at one server. */
@@ -18,6 +19,7 @@ final class RemoteQueue implements Batcher.Operation {
   final Batcher sends = new Batcher(Connection.FOR_EVER, this);
   private volatile ObjectNode settings = Json.object();
   private volatile boolean exists;
+  private volatile List<String> logged = List.of();
   private volatile long jobTimeoutMs = JOB_TIMEOUT_MS;
 
   RemoteQueue(Connection connection, String name) {
@@ -41,15 +43,34 @@ final class RemoteQueue implements Batcher.Operation {
   /** Creates the queue unless it is known to exist. */
   RemoteQueue create() throws InterruptedException {
     if (!exists) {
-      JsonNode answer = connection.request("PUT", "/queues/" + name, settings);
-      if (answer.path("apiLevel").asInt() < API_LEVEL) {
-        throw Connection.serverTooOld();
-      }
-      answer.path("warnings").forEach(warning -> Log.warnRarely(warning.asText()));
-      jobTimeoutMs = answer.at("/settings/jobTimeoutMs").asLong(JOB_TIMEOUT_MS);
-      exists = true;
+      put();
     }
     return this;
+  }
+
+  /** Makes one try to state the settings again. Returns false in an outage. */
+  boolean restate() throws InterruptedException {
+    try {
+      put();
+    } catch (UnavailableException error) {
+      return false;
+    } catch (WaybillException error) {
+      Log.LOGGER.warn("cannot state the settings of {} again: {}", name, error.toString());
+    }
+    return true;
+  }
+
+  private void put() throws InterruptedException {
+    JsonNode answer = connection.request("PUT", "/queues/" + name, settings);
+    if (answer.path("apiLevel").asInt() < API_LEVEL) {
+      throw Connection.serverTooOld();
+    }
+    List<String> warnings = new ArrayList<>();
+    answer.path("warnings").forEach(warning -> warnings.add(warning.asText()));
+    warnings.stream().filter(warning -> !logged.contains(warning)).forEach(Log::warnRarely);
+    logged = warnings;
+    jobTimeoutMs = answer.at("/settings/jobTimeoutMs").asLong(JOB_TIMEOUT_MS);
+    exists = true;
   }
 
   /** Makes one try to pause or resume the queue, or the tenant that the body names. */

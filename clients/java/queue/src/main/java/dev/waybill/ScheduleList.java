@@ -5,6 +5,8 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 
 /** States the schedules of a worker's code. An empty list matters too: it ends older code's. */
 final class ScheduleList {
@@ -14,7 +16,9 @@ final class ScheduleList {
 
   private final JobQueue queue;
   private final String session;
+  private final Semaphore news = new Semaphore(0);
   private boolean wasAccepted;
+  private boolean areSettingsDue;
   private List<String> logged = List.of();
 
   ScheduleList(JobQueue queue, String session) {
@@ -49,6 +53,26 @@ final class ScheduleList {
     warnings.stream().filter(warning -> !logged.contains(warning)).forEach(Log.LOGGER::warn);
     logged = warnings;
     return pauseMs;
+  }
+
+  /** Ends the pause, because a broken stream is open again, or the worker drains. */
+  void wake() {
+    news.release();
+  }
+
+  /** Waits until the next list is due. */
+  void pause(long pauseMs) throws InterruptedException {
+    if (news.tryAcquire(areSettingsDue ? RETRY_MS : pauseMs, TimeUnit.MILLISECONDS)) {
+      news.drainPermits();
+      areSettingsDue = true;
+    }
+  }
+
+  /** The server may have lost its data, and a sender may have created the queue again. */
+  void restateDueSettings() throws InterruptedException {
+    if (areSettingsDue) {
+      areSettingsDue = !queue.remote.restate();
+    }
   }
 
   /** Makes one try. Otherwise the list ends with the session, or when the next one is overdue. */

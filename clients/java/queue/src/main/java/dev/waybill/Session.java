@@ -14,6 +14,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A worker's proof of life. While it is open, the server renews the leases of its jobs. */
 final class Session {
@@ -35,6 +36,9 @@ final class Session {
 
     void onEvent(String event, JsonNode data);
 
+    /** A stream is open again after a break. */
+    void onReopening();
+
     void onRefusal(RejectedException error);
   }
 
@@ -46,6 +50,7 @@ final class Session {
   private final int concurrency;
   private final CountDownLatch opened = new CountDownLatch(1);
   private final Set<EventStream> streams = new HashSet<>();
+  private final AtomicBoolean isBroken = new AtomicBoolean();
   private volatile boolean isConnected;
   private volatile boolean isClosed;
 
@@ -78,6 +83,10 @@ final class Session {
       }
       if (!reader.isReady || !reader.awaitUrgency(holdMs)) {
         Thread.sleep(RETRY_MS);
+      }
+      // A server that stops ends its streams without an error.
+      if (reader.hasEnded) {
+        isBroken.set(true);
       }
     }
   }
@@ -161,6 +170,7 @@ final class Session {
   private final class Reader implements Runnable {
     final CountDownLatch needsSuccessor = new CountDownLatch(1);
     volatile boolean isReady;
+    volatile boolean hasEnded;
     private volatile boolean isPinged;
     private final long openedAt = Threads.nowMs();
     private final Owner owner;
@@ -207,6 +217,7 @@ final class Session {
       try {
         stream.read(streamPath(), body, this::onEvent);
       } catch (WaybillException error) {
+        isBroken.set(true);
         if (error instanceof RejectedException refusal && !refusal.isQueueMissing()) {
           owner.onRefusal(refusal);
         } else if (!isClosed) {
@@ -216,6 +227,7 @@ final class Session {
         synchronized (Session.this) {
           streams.remove(stream);
         }
+        hasEnded = true;
         needsSuccessor.countDown();
       }
     }
@@ -225,6 +237,9 @@ final class Session {
         isReady = true;
         isConnected = true;
         opened.countDown();
+        if (isBroken.getAndSet(false)) {
+          owner.onReopening();
+        }
       } else if (event.equals("ping")) {
         isPinged = true;
         needsSuccessor.countDown();

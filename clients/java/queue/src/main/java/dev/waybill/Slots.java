@@ -8,7 +8,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
 
 /** Counts a worker's jobs, so that it asks only for as many as it can begin. */
 final class Slots {
@@ -148,12 +147,11 @@ final class Slots {
     return isNew;
   }
 
-  /** Waits for up to this time, and returns whether the drain has begun. */
-  boolean awaitDrain(long timeMs) throws InterruptedException {
-    return draining.await(timeMs, TimeUnit.MILLISECONDS);
+  void awaitDrain() throws InterruptedException {
+    draining.await();
   }
 
-  private boolean isDraining() {
+  boolean isDraining() {
     return draining.getCount() == 0;
   }
 
