@@ -3,8 +3,11 @@ package waybill_test
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net/http"
+	"os"
 	"path"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -113,4 +116,42 @@ func TestASaveThatOutlastsItsWorkerReturnsTheStop(t *testing.T) {
 	<-saving
 	equal(t, stop(), nil)
 	equal(t, <-saved, error(waybill.StopShutdown))
+}
+
+func TestAWorkerThatMustEndInAnOutageNamesItsFinishedJobs(t *testing.T) {
+	for name, hasRunningJob := range map[string]bool{"alone": false, "beside a running job": true} {
+		t.Run(name, func(t *testing.T) {
+			options := startProxy(t, func(w http.ResponseWriter, r *http.Request, server http.Handler) {
+				if strings.HasPrefix(r.URL.Path, "/v1/leases/") {
+					panic(http.ErrAbortHandler)
+				}
+				server.ServeHTTP(w, r)
+			})
+			file := must(os.Create(filepath.Join(t.TempDir(), "log")))
+			defer file.Close()
+			options.Logger = slog.New(slog.NewTextHandler(file, nil))
+			queue := queueAt(options)
+			var begun sync.WaitGroup
+			last := waybill.Define(queue, "last", func(_ context.Context, _ *waybill.Job, args number) (int, error) {
+				begun.Done()
+				if args.N == 1 {
+					<-t.Context().Done()
+				}
+				return 0, nil
+			})
+			begun.Add(1)
+			finished := must(last.Send(t.Context(), number{}))
+			if hasRunningJob {
+				begun.Add(1)
+				must(last.Send(t.Context(), number{1}))
+			}
+			stop := work(t, waybill.WorkOptions{Concurrency: 2, DrainTimeout: time.Millisecond}, queue)
+			begun.Wait()
+			equal(t, stop(), nil)
+			log := string(must(os.ReadFile(file.Name())))
+			equal(t, strings.Count(log, "has not confirmed its outcome"), 1)
+			equal(t, strings.Contains(log, "job="+finished.ID()), true)
+			equal(t, strings.Contains(log, "have not ended in time"), hasRunningJob)
+		})
+	}
 }

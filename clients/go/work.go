@@ -67,13 +67,14 @@ func newWorker(ctx context.Context, options WorkOptions, queues []*Queue) (*work
 		return nil, errors.New("waybill: a worker needs a queue")
 	}
 	w := &worker{
-		options:    options,
-		client:     queues[0].client,
-		queues:     map[string]*Queue{},
-		reopenings: map[*Queue]chan struct{}{},
-		slots:      map[*slot]struct{}{},
-		kept:       map[string]struct{}{},
-		earlyStops: map[string]StopReason{},
+		options:     options,
+		client:      queues[0].client,
+		queues:      map[string]*Queue{},
+		reopenings:  map[*Queue]chan struct{}{},
+		slots:       map[*slot]struct{}{},
+		kept:        map[string]struct{}{},
+		earlyStops:  map[string]StopReason{},
+		unconfirmed: map[*delivery]struct{}{},
 	}
 	for _, queue := range queues {
 		if queue.client != w.client || w.queues[queue.name] != nil {
@@ -200,8 +201,24 @@ func (w *worker) shutDown() {
 		w.stop(running, StopShutdown)
 	}
 	w.after(cleanupTime, func() {
-		w.logger().Warn("waybill: some jobs have not ended in time, and will run again")
+		w.logLeftJobs()
 		w.end()
 	})
 	w.plan()
+}
+
+func (w *worker) logLeftJobs() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for own := range w.slots {
+		// A job that has failed keeps its slot for a moment.
+		if _, hasEnded := w.unconfirmed[own.job.delivery]; !hasEnded {
+			w.logger().Warn("waybill: some jobs have not ended in time, and will run again")
+			break
+		}
+	}
+	const problem = "the server has not confirmed its outcome, so it may run again or fail"
+	for job := range w.unconfirmed {
+		w.logger().Warn("waybill: a job has ended, but "+problem, "job", job.MessageID)
+	}
 }

@@ -58,6 +58,9 @@ type worker struct {
 	lastAck    <-chan struct{}       // closes when it is answered
 	earlyStops map[string]StopReason // by delivery, since a stop can overtake its job
 	failure    error
+
+	// The jobs that have ended, and whose outcomes are in flight.
+	unconfirmed map[*delivery]struct{}
 }
 
 func (w *worker) logger() *slog.Logger {
@@ -179,9 +182,11 @@ func (w *worker) finish(own *slot, end outcome) {
 	defer w.mu.Unlock()
 	switch end.verb {
 	case "ack":
+		w.unconfirmed[own.job.delivery] = struct{}{}
 		w.keepSlot(own.job.delivery)
 		w.lastAck = w.report(own.job.delivery, end)
 	case "nack":
+		w.unconfirmed[own.job.delivery] = struct{}{}
 		// The server should know of a failure before it chooses this worker's next job.
 		answered := w.report(own.job.delivery, end)
 		w.mu.Unlock()
@@ -213,6 +218,7 @@ func (w *worker) report(job *delivery, end outcome) <-chan struct{} {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.unsettled--
+		delete(w.unconfirmed, job)
 		w.settledAt = time.Now()
 		w.plan()
 	}()

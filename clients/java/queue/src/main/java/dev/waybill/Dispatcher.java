@@ -5,7 +5,9 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
@@ -48,6 +50,10 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
   private final Reports reports;
   private final ExecutorService threads =
       Executors.newCachedThreadPool(Threads.named("waybill-job"));
+
+  /** The jobs that have ended, and whose outcomes are on their way to the server. */
+  private final Set<Job> unconfirmed = ConcurrentHashMap.newKeySet();
+
   private final AtomicBoolean isStopping = new AtomicBoolean();
   private volatile Future<?> lastAck = CompletableFuture.completedFuture(null);
   private volatile Future<?> drainTimer = CompletableFuture.completedFuture(null);
@@ -100,10 +106,24 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
     Threads.after(
         CLEANUP_MS,
         () -> {
-          if (slots.drained.complete(null)) {
-            Log.LOGGER.warn("some jobs have not ended in time, and will run again");
+          if (!slots.drained.isDone()) {
+            logLeftJobs();
+            slots.drained.complete(null);
           }
         });
+  }
+
+  private void logLeftJobs() {
+    // A job that has failed keeps its slot for a moment.
+    if (!unconfirmed.containsAll(slots.atLeast(Slots.Condition.RUNNING))) {
+      Log.LOGGER.warn("some jobs have not ended in time, and will run again");
+    }
+    for (Job job : unconfirmed) {
+      Log.LOGGER.warn(
+          "job {} has ended, but the server has not confirmed its outcome,"
+              + " so it may run again or fail",
+          job.id());
+    }
   }
 
   @Override
@@ -236,9 +256,13 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
     try {
       Outcome outcome = Attempt.run(job);
       job.output.finish();
-      if (outcome != null && outcome.isAck()) {
+      if (outcome == null) {
+        return;
+      }
+      unconfirmed.add(job);
+      if (outcome.isAck()) {
         lastAck = report(job, outcome);
-      } else if (outcome != null) {
+      } else {
         // The server should know of a failure before it chooses this worker's next job.
         awaitBriefly(report(job, outcome));
       }
@@ -260,6 +284,7 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
           if (error != null) {
             fail(error.getCause() == null ? error : error.getCause());
           }
+          unconfirmed.remove(job);
           slots.addUnsettled(-1);
           return null;
         });
