@@ -68,9 +68,6 @@ def page() -> str:
     before, rest = PAGE.read_text().split(BEGIN)
     source = f"""Each cell is one run of `bench/drill`, with commit {origin.commit} built by
         `{origin.build}`, on {origin.machine}."""
-    for name, failure in FAILURES.items():
-        if name not in measured_failures(cells):
-            source += f' That run lacks the failure "{failure.title}", and the settings for it.'
     return "\n\n".join([before + BEGIN, table(cells), paragraph(source), rest[rest.index(END) :]])
 
 
