@@ -41,6 +41,10 @@ PARTS = """
 IN_PARTS = re.compile("|".join(fnmatch.translate(f"{part}/*") for part in PARTS))
 # Soak stages write it, and would outdate each other.
 SOAK_RECORD = "tests/soak.tsv"
+# Stages run its code. Its figures are measured after the soak, and must not make that due again.
+FRONT_PAGE = "README.md"
+# A code block, or else a line of prose: one that is no heading and no comment.
+BLOCK_OR_PROSE = re.compile(r"(^```.*?^```\n)|^(?!#|<!--)[^\n]+\n", re.MULTILINE | re.DOTALL)
 
 CODE_SUFFIXES = {"", ".py", ".rs", ".ts", ".js", ".mjs", ".sh", ".go", ".java"}
 QUOTED_PATH = re.compile(r"""(ROOT / "|["'}])([\w./-]+)(?=["':])""")
@@ -228,6 +232,12 @@ class Tree:
             self.built_from[key] = self.sources(programs)
         return found | self.shared | self.built_from[key]
 
+    def digest(self, path: str, stage: Stage) -> str:
+        """Returns the hash of what a stage reads of a file."""
+        if path == FRONT_PAGE and stage.folders is not None:
+            return File(BLOCK_OR_PROSE.sub(r"\1", self.text(path)).encode()).digest
+        return self.files[path].digest
+
     def hash(self, stage: Stage) -> str | None:
         """Returns a hash of a stage's command and inputs that is the same in every checkout.
 
@@ -239,7 +249,7 @@ class Tree:
         if not paths:
             return None
         command = json.dumps([stage.command, stage.env], default=str, ensure_ascii=False)
-        digests = [(path, self.files[path].digest) for path in paths]
+        digests = [(path, self.digest(path, stage)) for path in paths]
         described = json.dumps([command.replace(f"{self.root}/", ""), digests])
         return hashlib.sha256(described.encode()).hexdigest()[:16]
 

@@ -43,6 +43,21 @@ class Inputs(unittest.TestCase):
         self.assertEqual(self.repeated_by("docs/cli.md") & long, {"rust"})
         self.assertLessEqual({"python", "e2e"}, self.repeated_by("README.md"))
 
+    def test_the_prose_of_the_front_page_repeats_only_the_stages_that_read_everything(self):
+        stages = [stage for stage in EVERY if stage.name in ("e2e", "release")]
+        page = self.tree.text("README.md")
+        for old, new, repeated in [
+            ("The licence is", "Its licence\nis", {"release"}),
+            ("--create-namespace", "--atomic", {"e2e", "release"}),
+            ("e2e:quickstart end", "end", {"e2e", "release"}),
+            ("## Where to start", "## Start", {"e2e", "release"}),
+        ]:
+            self.assertIn(old, page)
+            edited = File(page.replace(old, new).encode())
+            tree = Tree(ROOT, self.tree.files | {"README.md": edited})
+            changed = {stage.name for stage in stages if tree.hash(stage) != self.tree.hash(stage)}
+            self.assertEqual(changed, repeated, old)
+
     def test_the_operator_and_a_library_leave_other_suites_alone(self):
         others = {"conformance", "remoting", "objects", "sim"}
         operator = self.repeated_by("operator/src/main.rs")
