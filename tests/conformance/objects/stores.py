@@ -25,6 +25,12 @@ from stages import ROOT
 
 WEED = ROOT / ".cache/tools/seaweedfs/bin/weed"
 AZURITE = ROOT / ".cache/tools/azurite/node_modules/azurite/dist/src/blob/main.js"
+# Azurite 3.37 ignores its --blobKeepAliveTimeout, and closes an idle connection after 5 s. A broker
+# keeps one for 15 s, and one that was frozen meanwhile would send its next put into a closed one.
+KEEP_ALIVE = (
+    "--import=data:text/javascript,import {subscribe} from 'node:diagnostics_channel';"
+    "subscribe('http.server.request.start', ({server}) => server.keepAliveTimeout = 60000)"
+)
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
@@ -149,8 +155,8 @@ def azurite(folder: Path) -> Iterator[Store]:
     container = Container(address(), base64.b64encode(secrets.token_bytes(32)).decode())
     folder.mkdir()
     command = [f"AZURITE_ACCOUNTS={container.account}:{container.secret_key}"]
-    command += [shutil.which("node"), AZURITE, "--disableTelemetry", "--inMemoryPersistence"]
-    command += ["--silent", "--blobHost", "127.0.0.1", "--blobKeepAliveTimeout", 60]
+    command += [shutil.which("node"), KEEP_ALIVE, AZURITE, "--disableTelemetry"]
+    command += ["--inMemoryPersistence", "--silent", "--blobHost", "127.0.0.1"]
     command += ["--blobPort", container.address.rpartition(":")[2]]
     with serving(folder, command, container):
         url = f"az://{container.account}/{container.name}"
