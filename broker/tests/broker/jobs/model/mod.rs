@@ -55,7 +55,7 @@ struct Job {
     offset: Option<u64>,
     used_attempts: u32,
     workers: Vec<(Got, Worker)>,
-    /// The newest stored result, and whether a redrive or a transfer has followed it.
+    /// The newest stored result, and whether a redrive has followed it.
     result: Option<(JobState, String)>,
     is_result_outdated: bool,
     /// The last end of its message, which stands if a replay is skipped.
@@ -423,7 +423,12 @@ impl World {
         }
         moving.sort();
         (self.next_offset, self.first_replayable) = (0, 0);
-        moving.iter().for_each(|(_, id)| self.enqueue(id));
+        for (_, id) in &moving {
+            // A job keeps its times, so its result still stands if the replay is skipped.
+            let is_result_outdated = self.job(id).is_result_outdated;
+            self.enqueue(id);
+            self.job(id).is_result_outdated = is_result_outdated;
+        }
         scale_down(rig, workers()).await
     }
 
