@@ -126,7 +126,7 @@ impl World {
         (job.offset, job.is_delayed) = (offset, false);
         if job.state != Cancelled {
             job.begin_again();
-            (job.is_result_outdated, job.last_end) = (true, None);
+            job.last_end = None;
         }
     }
 
@@ -354,6 +354,7 @@ impl World {
         for letter in rig.redrive("g").await.moved {
             let job = self.job(&letter.message_id);
             job.letters -= 1;
+            job.is_result_outdated |= job.state != Cancelled;
             for (got, _) in job.workers.iter().filter(|(_, it)| *it == Worker::Late) {
                 assert_eq!(try_report(rig, got, success("late")).await.code, response::NO_MESSAGE);
             }
@@ -423,12 +424,7 @@ impl World {
         }
         moving.sort();
         (self.next_offset, self.first_replayable) = (0, 0);
-        for (_, id) in &moving {
-            // A job keeps its times, so its result still stands if the replay is skipped.
-            let is_result_outdated = self.job(id).is_result_outdated;
-            self.enqueue(id);
-            self.job(id).is_result_outdated = is_result_outdated;
-        }
+        moving.iter().for_each(|(_, id)| self.enqueue(id));
         scale_down(rig, workers()).await
     }
 
