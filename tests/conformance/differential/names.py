@@ -18,6 +18,8 @@ VARYING = {
 VARYING |= {"random"}
 # Apache's timer rounds these down, perhaps into the time of a send.
 ROUNDED = {"TIMER_OUT_MS", "TIMER_ENQUEUE_MS", "TIMER_DEQUEUE_MS"}
+# A consumer that waits may begin before the send has returned, or after it.
+CONSUMED = "CONSUME_START_TIME"
 SHORTEST_DELAY_MS = 900
 COMPRESSED = 1
 
@@ -83,7 +85,7 @@ class Names:
             return "<varies>"
         if key == "recallHandle" and value:
             return "<handle>"
-        if key in ROUNDED:
+        if key in ROUNDED or key == CONSUMED:
             return TIME.sub("<time>", value)
         if key == "commitLogOffset" or (key == "preparedTransactionOffset" and value):
             return self.positions.get(value, "<position>")
