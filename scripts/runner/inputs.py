@@ -35,7 +35,7 @@ PARTS = """
     tests/conformance/mixes tests/conformance/objects tests/conformance/postgres
     tests/conformance/go-library tests/conformance/outbox
     tests/conformance/remoting tests/conformance/slots tests/conformance/tools
-    scripts/check scripts/lint scripts/rules scripts/unchecked.txt scripts/demo scripts/pgo
+    scripts/check scripts/lint scripts/rules scripts/unchecked.txt scripts/demo
     scripts/test scripts/runner scripts/soak.py scripts/selftests
 """.split()
 IN_PARTS = re.compile("|".join(fnmatch.translate(f"{part}/*") for part in PARTS))
