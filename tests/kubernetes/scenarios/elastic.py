@@ -26,9 +26,10 @@ def autoscaling(cluster):
     make_namespace(cluster, APPS)
     new_topic(cluster, "elastic")
     new_group(cluster, "elastic")
-    Work.metrics = Metrics(cluster)
-    Work.metrics.start()
     cluster.apply(MANIFEST, SHOP)
     cluster.wait_ready("proxies", SHOP, "elastic")
     cluster.wait_pods(SHOP, PODS, 1)
+    # Only now: even an idle proxy can exceed the target, and get its second pod at once.
+    Work.metrics = Metrics(cluster)
+    Work.metrics.start()
     Work.load = Load(cluster, APPS, "elastic", f"elastic-proxy.{SHOP}.svc:8081", "elastic", "elastic", rate=20, consumers=1)
