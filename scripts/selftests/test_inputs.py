@@ -65,6 +65,12 @@ class Inputs(unittest.TestCase):
         library = self.repeated_by("clients/python/src/waybill/__init__.py")
         self.assertEqual(library & {"python", "celery", "rust", *others}, {"python", "celery"})
 
+    def test_the_guided_build_repeats_the_stages_that_run_it(self):
+        building = [stage.name for stage in EVERY if "make binaries" in " ".join(stage.command)]
+        self.assertTrue(building)
+        for name in building:
+            self.assertLessEqual({"scripts/pgo", "bench/train"}, self.inputs[name], name)
+
     def test_a_crate_repeats_all_that_is_built_from_it(self):
         expected = {stage.name for stage in TIERS if stage.programs} | {"rust"}
         self.assertLessEqual(expected, self.repeated_by("crates/protocol/src/lib.rs"))
