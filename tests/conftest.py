@@ -20,4 +20,4 @@ def pytest_addoption(parser):
     add("--seeds", type=int, nargs="+", metavar="N", help="mixes, differential: other seeds")
     sources = ["live", "record", "reuse"]
     add("--apache", choices=sources, help="differential: where Apache's observations come from")
-    add("--record", action="store_true", help="promise: write down the releases' answers")
+    add("--record", action="store_true", help="transcripts: write down today's answers")

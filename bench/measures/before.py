@@ -8,10 +8,9 @@ from rig import peers
 from rig.effort import Effort
 from rig.rows import Bar, Row
 
-import first_release
 import last_release
 
-PROGRAMS = last_release.LAST.programs.with_name("release")
+PROGRAMS = last_release.TREE / "target" / "release"
 # The bars mean no loss, and allow this much for the noise of a shared host.
 NOISE = 0.05
 
@@ -19,7 +18,7 @@ NOISE = 0.05
 def build() -> None:
     """Builds the broker and the sidecar of the last release."""
     packages = ("-p", "waybill-broker", "-p", "waybill-sidecar")
-    first_release.build("--release", *packages, commit=last_release.LAST.commit)
+    last_release.build("--release", *packages)
 
 
 def before(effort: Effort) -> Stage:

@@ -28,7 +28,7 @@ PARTS = """
     *.md docs examples charts crds bench clients/go clients/python clients/typescript
     clients/java tests/conformance/java-library
     broker sidecar waybill operator crates .config clippy.toml deny.toml rustfmt.toml ruff.toml
-    tests/alerts tests/fuzz tests/kubernetes tests/promise tests/release tests/sim
+    tests/alerts tests/formats tests/fuzz tests/kubernetes tests/release tests/sim tests/transcripts
     tests/conformance/test_*.py tests/conformance/celery-app tests/conformance/console
     tests/conformance/contract tests/conformance/differential tests/conformance/django-tasks
     tests/conformance/failures tests/conformance/interop tests/conformance/jobs-http

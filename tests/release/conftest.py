@@ -1,14 +1,9 @@
-"""The servers of the checks across releases."""
+"""The servers of the checks of a release."""
 
 import pytest
-from rig import OLDER, Site, programs_of
+from rig import Site
 
 
 @pytest.fixture
 def site(stack, folder):
     return Site(stack, folder)
-
-
-@pytest.fixture(scope="session")
-def older_programs():
-    programs_of(OLDER.version)

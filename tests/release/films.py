@@ -1,4 +1,4 @@
-"""An application that runs with the library of any release. Its argument is `work` or `send`.
+"""An application for the last release's library and today's. Its argument is `work` or `send`.
 
 Each process appends what it does to the file `events`, under the name in `FILMS_PROCESS`.
 """

@@ -9,28 +9,18 @@ import time
 from datetime import datetime, timedelta
 from pathlib import Path
 
+import last_release
 import pytest
 from harness import ROOT, command
 from harness.waiting import until
-from last_release import COMMITS
-from rig import NEW, QUEUE_VERSIONS, Site, programs_of
+from rig import NEW, Site
 
-# The check may have to build the older release.
+# The check may have to build the last release.
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
 APPLICATION = Path(__file__).with_name("films.py")
 LIBRARY = "clients/python/src"
 SCENES_PER_FILM = 3
-# A worker of 0.4.0 has stored this many planned times. Only the next one is the server's alone.
-TICKS_AHEAD = 3
-
-
-def library_of(version: str, folder: Path) -> Path:
-    """Writes the Python library of a release into the folder, and returns its import path."""
-    words = ["git", "archive", COMMITS.get(version, version), LIBRARY]
-    archive = subprocess.check_output(words, cwd=ROOT)
-    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    return folder / LIBRARY
 
 
 def start(site: Site, name: str, library: Path, action: str) -> subprocess.Popen[str]:
@@ -60,10 +50,10 @@ def await_second(first: int, last: int) -> None:
     until("the clock is there", lambda: first <= time.time() % 60 < last)
 
 
-@pytest.mark.parametrize("version", QUEUE_VERSIONS)
-def test_no_job_is_interrupted_and_no_planned_time_is_missed(version: str, site: Site) -> None:
-    old = programs_of(version)
-    old_library = library_of(version, site.folder)
+def test_no_job_is_interrupted_and_no_planned_time_is_missed(site: Site) -> None:
+    release = last_release.build("--workspace")
+    old = release / "target" / "debug"
+    old_library = release / LIBRARY
     broker = site.start_broker(old)
     sidecar = site.start_sidecar(old)
     site.ok(old, "queue create films")
@@ -96,7 +86,7 @@ def test_no_job_is_interrupted_and_no_planned_time_is_missed(version: str, site:
     until("the old worker has drained", lambda: old_worker.poll() is not None)
     (site.folder / "stop").touch()
     until("the senders end", lambda: None not in [sender.poll() for sender in senders], 300)
-    await_more(site, "report", TICKS_AHEAD + 1)
+    await_more(site, "report")
 
     assert [process.poll() for process in (old_worker, new_worker, *senders)] == [0, None, 0, 0]
     assert [event["process"] for event in events(site, "long film")] == ["new-worker"] * 2

@@ -21,7 +21,6 @@ mod metrics;
 mod outdated_crds;
 mod proxies;
 mod proxy_rig;
-mod released;
 mod rig;
 mod teams;
 mod users;
