@@ -66,7 +66,7 @@ def transcribe(job: waybill.Job, path: str) -> str:
             text = whisper()(soxr.resample(samples, audio.samplerate, MODEL_RATE))
             (texts / f"{part}.txt").write_text(text, "utf-8")
             part, frame = part + 1, frame + len(samples)
-            job.save((part, frame))
+            job.save([part, frame])
             job.progress(frame / audio.frames, text)
     return "\n".join((texts / f"{number}.txt").read_text("utf-8") for number in range(part))
 

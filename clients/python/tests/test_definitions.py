@@ -60,28 +60,38 @@ class Lenient(Model, extra="ignore"):
     pass
 
 
+class Strict(Model, extra="forbid"):
+    pass
+
+
+class Closed(msgspec.Struct, forbid_unknown_fields=True):
+    id: int
+
+
 @pytest.mark.parametrize(
-    ("kind", "known", "is_logged"),
+    ("kind", "known", "state"),
     [
-        (Order, {"id": 1}, True),
-        (Row, {"id": 1}, True),
-        (Tagged, {"type": "Tagged", "ID": 1}, True),
-        (Model, {"id": 1}, True),
-        (Lenient, {"id": 1}, False),
+        (Order, {"id": 1}, "snoozed"),
+        (Row, {"id": 1}, "snoozed"),
+        (Tagged, {"type": "Tagged", "ID": 1}, "snoozed"),
+        (Model, {"id": 1}, "snoozed"),
+        (pydantic.dataclasses.dataclass(Order), {"id": 1}, "snoozed"),
+        (Strict, {"id": 1}, "snoozed"),
+        (Closed, {"id": 1}, "snoozed"),
+        (Lenient, {"id": 1}, "succeeded"),
     ],
 )
-def test_a_dropped_field_is_logged_once(site, caplog, kind, known, is_logged):
+def test_a_job_with_an_unknown_field_waits_for_newer_workers(site, kind, known, state):
     queue = site.queue()
 
     @queue.job
     def refund(job, orders: dict[int, list[kind]]) -> None: ...
 
-    queue.counts()
-    for order in (known, known | {"dry_run": True}, known | {"dry_run": False}):
-        site.send("refund", {"orders": {"7": [order]}})
+    newer = site.queue().job(name="refund")(lambda job, orders: None)
+    usual, run = (newer.send({"7": [order]}) for order in (known, known | {"dry_run": True}))
     queue.drain()
-    assert queue.counts()["succeeded"] == 3
-    assert caplog.text.count("drops the unknown field") == caplog.text.count("dry_run") == is_logged
+    assert usual.status().state == "succeeded"
+    assert ("dry_run" in (reaches(run, state).error or "")) == (state == "snoozed")
 
 
 def test_a_second_function_of_one_name_is_refused():

@@ -3,10 +3,12 @@
 import json
 import math
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, datetime
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, Literal
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -43,6 +45,10 @@ class Twin(BaseModel):
     content: Any
 
 
+class Admin(User):
+    rights: int = 0
+
+
 @dataclass
 class Wrapped:
     user: User
@@ -52,6 +58,16 @@ class Wrapped:
 @dataclass
 class Card:
     number: str
+
+
+@dataclass
+class GiftCard(Card):
+    cents: int
+
+
+@dataclass
+class Entity:
+    note: Any = field(compare=False)
 
 
 @dataclass
@@ -114,6 +130,7 @@ def passed(kind, value):
         (uuid.UUID | str, uuid.UUID(int=1)),
         (datetime | date, date(2027, 1, 2)),
         (Card | Bank, Bank("1", "DE")),
+        (Any, {"a": [2**70, 1.5, None]}),
         (Card | dict, {"a": 1}),
         (list[int] | tuple[int, ...], [1]),
         (dict[int, tuple[Card | Bank, ...]], {1: (Card("1"), Bank("2", "DE"))}),
@@ -131,16 +148,28 @@ def test_values_arrive_unchanged(kind, value):
         (Any, [Box(content=Login(password="dummy"))], "stars"),
         (pydantic.SecretStr, pydantic.SecretStr("dummy"), "stars"),
         (list[Hidden], [Hidden(number=7)], "value.0.number would arrive with another value"),
-        (Box | Twin, Twin(content=1), "would arrive as Box"),
-        (Card | Voucher, Voucher("1"), "Voucher arrives as Card"),
-        (str | bytes, b"\xff", "bytes arrives as str"),
+        (Box | Twin, Twin(content=1), "Twin would arrive as Box"),
+        (Card | Voucher, Voucher("1"), "Voucher would arrive as Card"),
+        (str | bytes, b"\xff", "bytes would arrive as str"),
+        (Any, b"\xff", "bytes would arrive as str"),
+        (Any, Decimal("1.10"), "Decimal would arrive as str"),
+        (Any, {"size": (1, 2)}, "value.size: tuple would arrive as list"),
+        (Any, [{7: "a"}], "value.0 would arrive without the key 7"),
+        (Any, Patch(), "Patch would arrive as dict"),
+        (str | Path, Path("a"), "Path would arrive as str"),
+        (Card, {"number": "1"}, "dict would arrive as Card"),
+        (Card, GiftCard("1", 500), "GiftCard would arrive as Card"),
+        (list[Entity], [Entity(b"a")], "value.0.note: bytes would arrive as str"),
+        (User, Admin(rights=7), "Admin would arrive as User"),
+        (Twin, Twin(content=[date(2027, 1, 2)]), "value.content.0: date would arrive as str"),
+        (Twin | dict[str, Any], {"a": b"\xff"}, "bytes would arrive as str"),
         (int, "17", "Expected `int`, got `str`"),
         (list[str], [None], "Expected `str`, got `null`"),
         (Card | Bank, 1, "no member of the union fits"),
         (float | None, math.inf, "NaN"),
         (Any, {"a": [Number("nan")]}, "NaN"),
         (Patch, Patch(age=math.inf), "NaN|another value"),
-        (Twin, Twin(content=math.nan), "NaN|another value"),
+        (Twin, Twin(content=math.nan), "NaN|float would arrive as NoneType"),
     ],
 )
 def test_a_value_that_would_change_is_refused(kind, value, text):
@@ -154,26 +183,20 @@ def test_pydantic_checks_its_own_types():
         passed(pydantic.PositiveInt, -1)
 
 
-def test_untyped_data_arrives_as_plain_data():
-    assert passed(Any, patch := Patch()) == patch.model_dump(mode="json")
-    assert passed(Twin, Twin(content=(date(2027, 1, 2),))).content == ["2027-01-02"]
+def test_a_time_in_the_hour_that_a_clock_repeats_arrives():
+    time = datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert passed(datetime, time).timestamp() == time.timestamp()
 
 
-@pytest.mark.parametrize(
-    ("kind", "value", "arrived", "text"),
-    [
-        (Any, b"\xff", "/w==", "bytes arrives as str"),
-        (Any, [{7: "a"}], [{"7": "a"}], "int arrives as str"),
-        (str | Path, Path("a"), "a", "Path arrives as str"),
-        (Card, {"number": "1"}, Card("1"), "dict arrives as Card"),
-    ],
-)
-def test_a_conversion_gets_a_warning(caplog, kind, value, arrived, text):
-    assert passed(kind, value) == arrived
-    assert caplog.text.count(text) == 1
+@pytest.mark.parametrize("value", [{1: "done"}, (1, 2), b"a", Card("1"), Patch()])
+def test_a_checkpoint_that_would_change_is_refused(value):
+    job = waybill.Job(checkpoint={"1": "done"})
+    with pytest.raises(ValueError, match=r"^checkpoint.* would arrive"):
+        job.save(value)
+    assert job.checkpoint == {"1": "done"}
 
 
-def test_a_sender_refuses_nothing_that_a_worker_may_accept(caplog):
+def test_a_sender_leaves_to_the_worker_what_only_that_can_judge():
     queue, checks = waybill.Queue("q"), []
 
     @dataclass
@@ -191,23 +214,25 @@ def test_a_sender_refuses_nothing_that_a_worker_may_accept(caplog):
     def here(job, upload: Upload, order: "Absent") -> int:  # noqa: F821, UP037
         return 1
 
-    elsewhere.call("17")
     here.call({"path": "only on the worker"}, [1])
-    assert "`id` of elsewhere gets a value against its annotation" in caplog.text
+    with pytest.raises(ValueError, match="Expected `int`"):
+        elsewhere.call("17")
 
 
-def test_a_result_against_its_annotation_is_logged(site, caplog):
+@pytest.mark.parametrize(
+    ("kind", "value", "text"),
+    [(int, 1.5, "Expected `int`"), (Any, {1: "a"}, "key 1"), (Card, GiftCard("1", 5), "as Card")],
+)
+def test_a_result_that_would_change_fails_its_job(site, kind, value, text):
     queue = site.queue()
 
     @queue.job
-    def loss(job) -> int:
-        return 1.5
+    def loss(job) -> kind:
+        return value
 
     run = loss.send()
     queue.drain()
-    assert run.status().state == "succeeded" and "loss returns a float" in caplog.text
-    with pytest.raises(waybill.Error, match="differs"):
-        run.result(0)
+    assert text in reaches(run, "failed").error and run.status().attempts == 1
 
 
 def test_unset_fields_stay_unset_and_a_changed_result_fails(site):

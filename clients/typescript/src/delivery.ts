@@ -62,7 +62,6 @@ export class Delivery extends Job {
   readonly #stored: Checkpoint;
   // Most short jobs never read their signal, which Node then does not create.
   readonly #controller = new AbortController();
-  #target?: JobFunction<never, unknown>;
   #stopped?: Stopped;
   /** The names of the joins that have unfinished children. */
   #awaited?: Set<string>;
@@ -125,7 +124,6 @@ export class Delivery extends Job {
       const hint = tag ? "" : " (the job has no tag, and the tag names the function)";
       return this.#leaveToOthers(`no handler for "${tag}"${hint}`);
     }
-    this.#target = target;
     // Workers of 0.4.0 keep this time in the checkpoint.
     delete this.#stored.state.unknownSince;
     if (this.#source.definitions.capturesLogs) capture(this.#message, (text) => this.write(text));
@@ -196,11 +194,6 @@ export class Delivery extends Job {
     const text = target.encodeResult(result);
     if (this.#openJoins > 0) throw new Fail("the handler has returned too early; await job.gather");
     return text;
-  }
-
-  protected override warnOfChange(change: string): void {
-    const { queue, name } = this.#target ?? {};
-    queue?.warnOnce(`in a checkpoint of ${name}, ${change}; convert it yourself`);
   }
 
   protected override storeValue(value: unknown): Promise<void> {

@@ -14,7 +14,7 @@ import {
 } from "./message.js";
 import { sendIn, type Transaction } from "./outbox.js";
 import { checkFunction, Run } from "./run.js";
-import { ArgumentCheck, type Schema } from "./schema.js";
+import { parseArguments, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
 
@@ -36,7 +36,7 @@ export class JobFunction<Args, Result> {
   /** @internal */
   readonly name: string;
   readonly #template: Template;
-  #check?: ArgumentCheck;
+  #schema?: Schema;
   #handler?: AnyHandler;
 
   /** @internal */
@@ -51,7 +51,7 @@ export class JobFunction<Args, Result> {
   send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
     // With `async`, each send would pay for a second promise.
     try {
-      const message = newMessage(this.#template, args, options, this.#onArgumentChange);
+      const message = newMessage(this.#template, args, options);
       const isKeyed = Boolean(options?.id ?? options?.uniqueKey);
       const transaction = options?.transaction;
       return surroundSend(this.queue.sendHooks, message, (properties) => {
@@ -96,7 +96,7 @@ export class JobFunction<Args, Result> {
     args: Sendable<Args>,
     options?: Omit<SendOptions, "id" | "uniqueKey" | "uniqueUntil" | "transaction">,
   ): Call<Json<Result>> {
-    const message = newMessage(this.#template, args, options, this.#onArgumentChange);
+    const message = newMessage(this.#template, args, options);
     if (message.once || message.uniqueKey !== undefined) {
       throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
     }
@@ -125,7 +125,7 @@ export class JobFunction<Args, Result> {
   ): Promise<Json<Result>> {
     return decode(
       await this.execute(
-        newMessage(this.#template, args, {}, this.#onArgumentChange).body,
+        newMessage(this.#template, args, {}).body,
         job as Job,
       ),
     ) as Json<Result>;
@@ -147,7 +147,7 @@ export class JobFunction<Args, Result> {
     if (!this.#handler) throw new TypeError(`${this.name} has no handler; set one with handle()`);
     const args = decode(body);
     if (!isObject(args)) throw new Fail(`invalid arguments of ${this.name}: send a JSON object`);
-    return this.#check ? this.#check.parse(args) : args;
+    return this.#schema ? parseArguments(this.name, this.#schema, args) : args;
   }
 
   /** @internal Calls the handler. */
@@ -158,25 +158,18 @@ export class JobFunction<Args, Result> {
   /** @internal */
   encodeResult(result: unknown): string | undefined {
     try {
-      return encode(result, this.#onResultChange, true);
+      return encode(result, true);
     } catch (error) {
       throw new Fail(`the result cannot be stored: ${String(error)}`);
     }
   }
-
-  readonly #onArgumentChange = (change: string) =>
-    this.queue.warnOnce(`in the arguments of ${this.name}, ${change}; convert it yourself`);
-
-  readonly #onResultChange = (change: string) =>
-    this.queue.warnOnce(`in the result of ${this.name}, ${change}; convert it yourself`);
 
   #implement(parts: Implementation): void {
     const [schema, handler] = parts.length === 2 ? parts : [undefined, parts[0]];
     if (typeof handler !== "function" || (schema && !("~standard" in schema))) {
       throw new TypeError(`${this.name} needs a handler, or a Standard Schema and then a handler`);
     }
-    this.#check =
-      schema && new ArgumentCheck(this.name, schema, (text) => this.queue.warnOnce(text));
+    this.#schema = schema;
     this.#handler = handler;
   }
 }

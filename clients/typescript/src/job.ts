@@ -65,7 +65,7 @@ export class Job<Checkpoint = unknown> {
 
   /** Stores a durable checkpoint of up to 8 KiB, and then throws `Stopped` if the job must stop. */
   save(value: Checkpoint & Json<Checkpoint>): Promise<void> {
-    return handled(this.#save(encode(value, (change) => this.warnOfChange?.(change))));
+    return handled(this.#save(encode(value)));
   }
 
   async #save(text: string | undefined): Promise<void> {
@@ -116,9 +116,6 @@ export class Job<Checkpoint = unknown> {
 
   /** @internal */
   protected storeValue?(value: unknown): Promise<void>;
-
-  /** @internal */
-  protected warnOfChange?(change: string): void;
 
   /** @internal */
   protected reportProgress?(fraction: number, text?: string): void;

@@ -8,68 +8,58 @@ type Lossy =
   | PromiseLike<unknown>
   | ((...args: never) => unknown);
 
-/** The type of a value that was stored as JSON: a `Date` is a string, and a `Map` is `never`. */
+/** The platform gives these a `toJSON`, from which nobody restores them. */
+type Converted = Date | URL | Uint8Array;
+
+/** The type of a value that was stored as JSON. A `Date`, a `Map` and the like are `never`. */
 export type Json<T> = 0 extends 1 & T
   ? T
   : T extends Plain
     ? T
-    : T extends { toJSON(): infer Stored }
-      ? Stored
-      : T extends Lossy
-        ? never
-        : T extends object
-          ? { [Key in keyof T]: Json<T[Key]> }
-          : T;
+    : T extends Converted
+      ? never
+      : T extends { toJSON(): infer Stored }
+        ? Stored
+        : T extends Lossy
+          ? never
+          : T extends object
+            ? { [Key in keyof T]: Json<T[Key]> }
+            : T;
 
-/** JSON has `{}` for each of these, also if it has further properties. */
-const OPAQUE = [Map, Set, Promise, ArrayBuffer, DataView, Error, RegExp];
-/** `JSON.stringify` stores these as the plain values that they are or wrap. */
-const PLAIN_KINDS = ["Object", "Array", "String", "Number", "Boolean"];
+/** The tags of those classes. A `Buffer` has that of `Uint8Array`. */
+const CONVERTED = /^\[object (Date|URL|Uint8Array|Temporal\.\w+)]$/;
 
-/** Gets a phrase such as "due is a Date, which arrives as text". */
-export type OnChange = (change: string) => void;
-
-/** Returns JSON text, or throws where `JSON.stringify` would lose data or not name the field. */
-export function encode(value: unknown, onChange?: OnChange, isResult = false): string | undefined {
+/** Returns JSON text, or throws if a part of the value would not arrive as it is. */
+export function encode(value: unknown, isResult = false): string | undefined {
   return JSON.stringify(value, function (this: Record<string, unknown>, key, stored: unknown) {
-    const field = key || "the value";
-    const loss = lossOf(stored);
-    if (loss === undefined) {
-      const change = changeOf(this[key]);
-      if (change) onChange?.(`${field} is ${change}`);
-    } else if (isResult && kindOf(stored) === "Response") {
-      // A handler such as `() => fetch(url)` has done its work, and only happens to return this.
-      onChange?.(`${field} is a Response, which arrives as {}`);
-    } else {
-      throw new TypeError(`${field} is ${loss}, which JSON cannot store; use plain data`);
-    }
-    return stored;
+    // Any other `toJSON` is the choice of its class's author.
+    const part = this[key] !== stored && isConverted(this[key]) ? this[key] : stored;
+    // A list of results may have those of handlers that return nothing, which read as null.
+    const isGap = part === undefined && Array.isArray(this) && !isResult;
+    const loss = isGap ? "undefined in an array" : lossOf(part);
+    if (loss === undefined) return stored;
+    throw new TypeError(`${key || "the value"} is ${loss}, which JSON cannot store; use plain data`);
   });
 }
 
-/** Describes a value that JSON cannot store. */
+/** Describes a value that is no plain data. */
 function lossOf(value: unknown): string | undefined {
   if (typeof value === "number") return Number.isFinite(value) ? undefined : String(value);
   if (typeof value === "bigint") return "a BigInt";
   if (typeof value === "function" || typeof value === "symbol") return `a ${typeof value}`;
-  if (!isObject(value) || Object.getPrototypeOf(value) === Object.prototype) return undefined;
-  if (OPAQUE.some((type) => value instanceof type)) return `of the class ${value.constructor.name}`;
-  // A class of the platform, such as Blob, has a tag, and keeps its data out of JSON's reach.
-  const kind = kindOf(value);
-  const isHidden = !PLAIN_KINDS.includes(kind) && Object.keys(value).length === 0;
-  return isHidden || ArrayBuffer.isView(value) ? `of the class ${kind}` : undefined;
+  if (typeof value !== "object" || value === null || isPlain(value)) return undefined;
+  return `of the class ${value.constructor?.name || "(anonymous)"}`;
 }
 
-/** Describes a value that the platform converts. A class's own `toJSON` is its author's choice. */
-function changeOf(value: unknown): string | undefined {
-  if (typeof value !== "object") return undefined;
-  if (value instanceof Date) return "a Date, which arrives as text";
-  if (value instanceof URL) return "a URL, which arrives as text";
-  return Buffer.isBuffer(value) ? "a Buffer, which arrives as an object" : undefined;
+/** It judges by the prototype's shape, since under Jest `Object` and `Array` exist twice. */
+function isPlain(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  if (Array.isArray(value)) return Array.isArray(prototype);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-function kindOf(value: unknown): string {
-  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+function isConverted(value: unknown): boolean {
+  return CONVERTED.test(Object.prototype.toString.call(value));
 }
 
 /** Returns the text of a value that `decode` has read, in which a BigInt stands for an integer. */

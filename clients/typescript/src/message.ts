@@ -1,6 +1,6 @@
 // Turns a call into a message, and names jobs.
 import { createHash, randomUUID } from "node:crypto";
-import { encode, isObject, type OnChange } from "./json.js";
+import { encode, isObject } from "./json.js";
 import { type Metadata, toProperties } from "./metadata.js";
 import { checkOptions } from "./options.js";
 import type { Transaction } from "./outbox.js";
@@ -113,12 +113,11 @@ export function newMessage(
   template: Template,
   args: unknown,
   options: SendOptions | undefined,
-  onChange?: OnChange,
 ): wire.Message {
   const { tag, settings } = template;
   // Most sends have no options, and each absent field would still cost time in JSON.
   if (options === undefined) {
-    const message = { tag, body: bodyOf(tag, args, onChange), messageId: randomId() };
+    const message = { tag, body: bodyOf(tag, args), messageId: randomId() };
     return settings ? { ...message, ...settings } : message;
   }
   checkOptions(options, SEND_OPTIONS);
@@ -130,7 +129,7 @@ export function newMessage(
   }
   return {
     tag,
-    body: bodyOf(tag, args, onChange),
+    body: bodyOf(tag, args),
     messageId: id === undefined ? randomId() : checkId(id),
     once: id === undefined ? undefined : true,
     uniqueKey,
@@ -147,8 +146,8 @@ export function newMessage(
   };
 }
 
-function bodyOf(tag: string, args: unknown, onChange?: OnChange): string {
-  const body = encode(args, onChange) ?? "{}";
+function bodyOf(tag: string, args: unknown): string {
+  const body = encode(args) ?? "{}";
   if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
   return body;
 }

@@ -2,10 +2,6 @@
 import { Fail } from "./errors.js";
 import { isObject } from "./json.js";
 
-/** Bounds both the memory and the extra validations, also if the keys of an object are data. */
-const PATHS_MAX = 100;
-const DEPTH_MAX = 8;
-
 /** The part of a Standard Schema that the library uses. */
 export interface Schema<Input = unknown, Output = unknown> {
   readonly "~standard": {
@@ -25,47 +21,42 @@ interface Issue {
 }
 
 type Path = (string | number)[];
+type Data = Record<string | number, unknown>;
 
-/** A strict schema has refused a field that it does not know. */
+/** A job has a field that its schema refuses as unknown, or would drop. */
 export class UnknownArguments extends Fail {}
 
-/** The schema of one function. */
-export class ArgumentCheck {
-  readonly #examined = new Set<string>();
-
-  constructor(
-    private readonly name: string,
-    private readonly schema: Schema,
-    private readonly warn: (text: string) => void,
-  ) {}
-
-  /** Returns the schema's output, or throws `Fail`. */
-  async parse(args: object): Promise<unknown> {
-    const { value, issues } = await this.schema["~standard"].validate(args);
-    if (issues) {
-      const problem = `invalid arguments of ${this.name}: ${issues.map(describeIssue).join("; ")}`;
-      throw issues.some(isUnknownKey) ? new UnknownArguments(problem) : new Fail(problem);
-    }
-    for (const path of missingPaths(args, value, [])) {
-      const field = path.map((key) => (typeof key === "number" ? "*" : key)).join(".");
-      if (this.#examined.has(field) || this.#examined.size >= PATHS_MAX) continue;
-      this.#examined.add(field);
-      if (await this.#ignores(args, path)) {
-        const advice = "a strict schema would leave such jobs to newer workers";
-        this.warn(`the schema of ${this.name} drops the argument ${field}; ${advice}`);
-      }
-    }
-    return value;
+/** Returns the schema's output for the arguments of a function, or throws `Fail`. */
+export async function parseArguments(name: string, schema: Schema, args: object): Promise<unknown> {
+  const { value, issues } = await schema["~standard"].validate(args);
+  if (issues) {
+    const problem = `invalid arguments of ${name}: ${issues.map(describeIssue).join("; ")}`;
+    throw issues.some(isUnknownKey) ? new UnknownArguments(problem) : new Fail(problem);
   }
+  const missing = missingPaths(args, value, []);
+  const [dropped] = missing.length > 0 ? await unreadPaths(schema, args, missing) : [];
+  if (!dropped) return value;
+  throw new UnknownArguments(`invalid arguments of ${name}: its schema lacks ${dropped.join(".")}`);
+}
 
-  /** A transform may have renamed the field. A schema that knows the field refuses a symbol. */
-  async #ignores(args: object, path: Path): Promise<boolean> {
-    try {
-      return !(await this.schema["~standard"].validate(replaced(args, path, Symbol()))).issues;
-    } catch {
-      return false;
-    }
+/** A transform may have renamed a field, so only one that the schema never reads is dropped. */
+async function unreadPaths(schema: Schema, args: object, paths: Path[]): Promise<Set<Path>> {
+  const unread = new Set(paths);
+  const copy = structuredClone(args) as Data;
+  for (const path of paths) {
+    const owner = path.slice(0, -1).reduce((data, key) => data[key] as Data, copy);
+    const key = String(path.at(-1));
+    const value = owner[key];
+    Object.defineProperty(owner, key, {
+      get() {
+        unread.delete(path);
+        return value;
+      },
+      set: () => undefined,
+    });
   }
+  await schema["~standard"].validate(copy);
+  return unread;
 }
 
 /** The standard has no mark for this issue, so these are the marks of Zod, Valibot and ArkType. */
@@ -80,7 +71,7 @@ function isUnknownKey(issue: Issue): boolean {
 
 /** Returns the fields of the input that the output lacks. */
 function missingPaths(input: unknown, output: unknown, path: Path): Path[] {
-  if (input === output || path.length === DEPTH_MAX) return [];
+  if (input === output) return [];
   if (Array.isArray(input) && Array.isArray(output)) {
     return input.flatMap((item, index) => missingPaths(item, output[index], [...path, index]));
   }
@@ -88,14 +79,6 @@ function missingPaths(input: unknown, output: unknown, path: Path): Path[] {
   return Object.keys(input).flatMap((key) =>
     key in output ? missingPaths(input[key], output[key], [...path, key]) : [[...path, key]],
   );
-}
-
-function replaced(data: unknown, [key, ...rest]: Path, value: unknown): unknown {
-  if (key === undefined) return value;
-  const inner = replaced((data as Record<string, unknown>)[key], rest, value);
-  return Array.isArray(data)
-    ? data.with(Number(key), inner)
-    : { ...(data as object), [key]: inner };
 }
 
 function describeIssue({ message, path = [] }: Issue): string {

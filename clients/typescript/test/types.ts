@@ -11,7 +11,7 @@ interface Video {
 
 const queue = new Queue("types");
 const encode = queue.job("encode", (video: Video) => Promise.resolve(video.url));
-const stamp = queue.job("stamp", () => ({ at: new Date() }));
+const stamp = queue.job("stamp", () => ({ at: { toJSON: () => "now" } }));
 const parse = queue.job("parse", z.object({ n: z.string().transform(Number) }), ({ n }) => n * 2);
 const video: Video = { url: "a" };
 

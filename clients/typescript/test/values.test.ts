@@ -5,7 +5,8 @@ import { connect, type LookupFunction } from "node:net";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { pathToFileURL } from "node:url";
-import { Fail, RetryAfter, Snooze } from "waybill-queue";
+import { runInNewContext } from "node:vm";
+import { Fail, Job, RetryAfter, Snooze } from "waybill-queue";
 import { z } from "zod";
 import { newFolder, standalone, until } from "./processes.js";
 import { failureOf, reaches, Scene } from "./scene.js";
@@ -45,44 +46,38 @@ describe("a value", { concurrency: 4 }, () => {
     assert.deepEqual(seen, [expected, BigInt(ID)]);
   });
 
-  it("is refused if JSON would lose its data", async (t) => {
+  it("is refused if it would not arrive as it is", async (t) => {
     const { queue } = await Scene.open(t, server);
-    const give = queue.job("give", (): unknown => new Float32Array([0.5]));
-    const take = queue.job<{ value: unknown }>("take");
-    const values = [
-      new Uint8Array(1),
-      new Blob(["x"]),
-      new Response("x"),
-      new URLSearchParams("a"),
-    ];
-    for (const value of [...values, new Headers(), new WeakMap(), new Set().values()]) {
-      assert.throws(() => take.call({ value }), /value is of the class .*cannot store/);
+    class Account {
+      #cents = 17;
+      get cents() {
+        return this.#cents;
+      }
     }
-    await assert.rejects(give.invoke(), /of the class Float32Array/);
+    class Rows extends Array {}
+    const values: unknown[] = [
+      ...[new Uint8Array(1), new Blob(["x"]), new Response("x"), new URLSearchParams("a")],
+      ...[new Headers(), new WeakMap(), new Set().values(), new Account(), new Rows()],
+      ...[new Date(0), new Date(NaN), new URL("http://127.0.0.1"), Buffer.from("x")],
+    ];
+    const give = queue.job("give", ({ index }: { index: number }) => values[index]);
+    const take = queue.job<{ value: unknown }>("take");
+    for (const [index, value] of values.entries()) {
+      assert.throws(() => take.call({ value }), /value is of the class .*cannot store/);
+      assert.throws(() => new Job().save(value), /of the class/);
+      await assert.rejects(give.invoke({ index }), /result cannot be stored.*of the class/);
+    }
+    assert.throws(() => take.call({ value: [1, undefined] }), /1 is undefined in an array/);
   });
 
-  it("is converted as before, with one warning, if the platform converts it", async (t) => {
-    const scene = await Scene.open(t, server);
-    class Point {
-      x = 1;
+  it("arrives as its own toJSON(), and may come from another realm", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    class Money {
+      toJSON = () => "17 EUR";
     }
-    const echo = scene.queue.job("echo", async (args: Record<string, unknown>, job) => {
-      await job.save({ since: new Date(0) });
-      return { ...args, reply: new Response("x") };
-    });
-    const args = { at: new Date(0), point: new Point(), own: { toJSON: () => 1 } };
-    const [run] = await Promise.all([echo.send(args), echo.send(args)]);
-    await scene.queue.drain();
-    const at = args.at.toISOString();
-    assert.deepEqual(await run.result(), { at, point: { x: 1 }, own: 1, reply: {} });
-    assert.deepEqual(
-      scene.warnings.map((line) => line.split(", which")[0]),
-      [
-        "waybill: in the arguments of echo, at is a Date",
-        "waybill: in a checkpoint of echo, since is a Date",
-        "waybill: in the result of echo, reply is a Response",
-      ],
-    );
+    const echo = queue.job("echo", (args: Record<string, unknown>) => args);
+    const args = { price: new Money(), foreign: runInNewContext("({ list: [1] })") as unknown };
+    assert.deepEqual(await echo.invoke(args), { price: "17 EUR", foreign: { list: [1] } });
   });
 });
 
@@ -153,7 +148,7 @@ describe("an error", { concurrency: 4 }, () => {
 });
 
 describe("a rollout", { concurrency: 4 }, () => {
-  const Old = z.strictObject({ user: z.number() });
+  const Old = z.object({ user: z.number() });
 
   it("leaves a job with a new argument to a newer worker", async (t) => {
     const scene = await Scene.open(t, server);
@@ -173,7 +168,7 @@ describe("a rollout", { concurrency: 4 }, () => {
 
   it("fails at once in a test, and if the job itself passes the argument", async (t) => {
     const scene = await Scene.open(t, server);
-    const erase = scene.queue.job("erase", Old, () => 1);
+    const erase = scene.queue.job("erase", Old.strict(), () => 1);
     const args = { user: 1, dry: true };
     const drained = await erase.send(args);
     await scene.queue.drain();
@@ -183,21 +178,18 @@ describe("a rollout", { concurrency: 4 }, () => {
     assert.match((await failureOf(outer)).error ?? "", /^invalid arguments of erase/);
   });
 
-  it("logs a field that a schema drops, but none that it renames or keeps", async (t) => {
+  it("finds a field that a schema drops, but none that it renames or keeps", async (t) => {
     const scene = await Scene.open(t, server);
     const Order = z.object({
       items: z.array(z.object({ id: z.number() })),
-      buyer: z.object({ name: z.string() }).transform(({ name }) => ({ title: name })),
+      buyer: z.object({ name: z.unknown() }).transform(({ name }) => ({ title: name })),
       notes: z.looseObject({}),
     });
     const ship = scene.queue.job("ship", Order, ({ buyer }) => buyer.title);
-    const item = { id: 1, gift: true };
-    const order = { items: [item, item], buyer: { name: "Ada" }, notes: { a: 1 }, dry: true };
-    for (let round = 0; round < 2; round++) assert.equal(await ship.invoke(order), "Ada");
-    assert.deepEqual(scene.warnings.join().match(/(?<=drops the argument )[^;]+/g), [
-      "items.*.gift",
-      "dry",
-    ]);
+    const order = { items: [{ id: 1 }], buyer: { name: "Ada" }, notes: { a: 1 } };
+    assert.equal(await ship.invoke(order), "Ada");
+    const items = [{ id: 1 }, { id: 2, gift: true }];
+    await assert.rejects(ship.invoke({ ...order, items }), /its schema lacks items.1.gift/);
   });
 });
 

@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -11,41 +11,51 @@ from . import _models
 SCALARS: frozenset[type] = frozenset({str, int, float, bool, type(None)})
 
 
-class Change(NamedTuple):
-    """A part of a value, and what arrives in its place."""
-
-    sent: Any
-    arrived: Any
-
-    def is_grave(self) -> bool:
-        """Returns whether the content changes, rather than only its type."""
-        has_bytes = any(isinstance(value, bytes | bytearray) for value in self)
-        return has_bytes or is_record(self.sent) or is_record(self.arrived)
-
-    def __str__(self) -> str:
-        sent, arrived = type(self.sent).__name__, type(self.arrived).__name__
-        return f"{sent} arrives as {'another ' * (sent == arrived)}{arrived}"
-
-
 def is_record(value: Any) -> bool:
-    is_struct = isinstance(value, msgspec.Struct)
+    is_struct = isinstance(value, msgspec.Struct) or hasattr(value, "__attrs_attrs__")
     return is_struct or dataclasses.is_dataclass(value) or _models.is_model(value)
 
 
-def first_change(sent: Any, arrived: Any) -> Change | None:
-    if (sent == arrived) is True:
+def first_change(sent: Any, arrived: Any, path: str, has_fields: bool = False) -> str | None:
+    """Describes the first part of `sent` that differs in `arrived`. `path` names the value.
+
+    With `has_fields`, it compares every part, since a class's own equality may leave some out.
+    """
+    has_parts = has_fields and type(sent) not in SCALARS and _models.parts(sent)
+    if not has_parts and is_equal(sent, arrived):
         return None
-    is_container = isinstance(sent, list | tuple | Mapping) or is_record(sent)
-    if type(sent) is type(arrived) and is_container:
-        # A dataclass need not define equality.
-        ours, theirs = _models.parts(sent), _models.parts(arrived)
-        for (key, value), (other_key, other) in zip(ours.items(), theirs.items(), strict=False):
-            if key not in theirs:
-                return Change(key, other_key) if other_key not in ours else None
-            if change := first_change(value, theirs[key] if key != other_key else other):
-                return change
-        return None
-    return Change(sent, arrived)
+    if kind_of(sent) is not kind_of(arrived):
+        return f"{path}: {type(sent).__name__} would arrive as {type(arrived).__name__}"
+    ours, theirs = parts_of(sent), parts_of(arrived)
+    for key, value in ours.items():
+        if key not in theirs:
+            return f"{path} would arrive without the key {key!r}"
+        if change := first_change(value, theirs[key], f"{path}.{key}", has_fields):
+            return change
+    # In the hour that a clock repeats, a local time equals no time with a fixed offset.
+    is_same = len(ours) == len(theirs) if ours else str(sent) == str(arrived)
+    return None if is_same else f"{path} would arrive with another value"
+
+
+def is_equal(sent: Any, arrived: Any) -> bool:
+    try:
+        return bool(sent == arrived)
+    except ValueError, RuntimeError:
+        return False  # The comparison of two arrays or tensors has no truth value.
+
+
+def kind_of(value: Any) -> type:
+    """`Box` and `Box[int]` are one kind, and so are `dict` and its subclasses."""
+    if _models.is_model(value):
+        return value.__pydantic_generic_metadata__["origin"] or type(value)
+    return dict if isinstance(value, dict) else type(value)
+
+
+def parts_of(value: Any) -> Mapping[Any, Any]:
+    """An object of a model's own type need not define equality, and then its attributes count."""
+    kind: Any = type(value)
+    has_equality = kind.__eq__ is not object.__eq__
+    return _models.parts(value) or ({} if has_equality else getattr(value, "__dict__", {}))
 
 
 def dropped_fields(data: Any, value: Any) -> Iterator[str]:
@@ -74,9 +84,11 @@ def fields_of(data: dict[str, Any], value: Any) -> Mapping[str, Any] | None:
         return fields | {value.__struct_config__.tag_field or "": None}
     if _models.is_model(value):
         return fields_of_model(value)
-    if dataclasses.is_dataclass(value) and not _models.is_pydantic(type(value)):
-        return _models.parts(value)
-    return None
+    if not is_record(value):
+        return None
+    # A dataclass of pydantic's with aliases has other names in JSON.
+    own = getattr(value, "__pydantic_fields__", {}).values()
+    return None if any(field.validation_alias for field in own) else _models.parts(value)
 
 
 def is_rekeyed(data: dict[str, Any], value: dict[Any, Any]) -> bool:

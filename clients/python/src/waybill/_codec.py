@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from . import _models
-from ._changes import SCALARS
+from ._changes import SCALARS, first_change
 from ._unions import Loaders
 from ._wire import Fields
 
@@ -28,7 +28,7 @@ class HasModel(Exception):
 
 
 class Mismatch(ValueError):
-    """A value has another type than its annotation."""
+    """A value has another type than its annotation, or would not arrive as it is."""
 
 
 def refuse_model(_model: Any) -> NoReturn:
@@ -84,8 +84,6 @@ class Codec:
     def __init__(self, name: str, annotation: Any) -> None:
         self.name, self.annotation = name, annotation
         self.uses_pydantic = _models.needs_pydantic(annotation)
-        # Whether JSON may fit several members of a union within the annotation.
-        self.has_loose_union = False
         # The types whose values arrive unchanged, and so need no check.
         self.safe_types = safe_types(annotation)
         self.has_fields = may_have_fields(annotation)
@@ -96,7 +94,6 @@ class Codec:
             self._load = msgspec.json.Decoder(annotation, dec_hook=restore).decode
         except TypeError:
             self._load = Loaders(restore).of(annotation)
-            self.has_loose_union = True
 
     def load(self, text: bytes | msgspec.Raw) -> Any:
         try:
@@ -107,23 +104,51 @@ class Codec:
             raise kind(f"{self.name}: {error}") from error
 
     def dump(self, value: object, keeps_unset: bool = False) -> str:
-        """A model can write what it does not read, so this finds a form that arrives unchanged."""
+        """Returns the JSON from which `load` restores this value, or raises `ValueError`."""
         try:
-            return dump_plain(value)
+            text = dump_plain(value)
         except HasModel:
-            pass
+            return self._dump_models(value, keeps_unset)
+        if type(value) not in self.safe_types:
+            self._check_arrival(value, text.encode())
+        return text
+
+    def _check_arrival(self, value: object, text: bytes) -> None:
+        if self.uses_pydantic and not first_change(value, msgspec.json.decode(text), self.name):
+            return  # Plain data is for the receiver's validators, which may need its files.
+        try:
+            arrived = self.load(text)
+        except Mismatch:
+            raise
+        except Exception:
+            return  # The application's own code has objected, and may judge otherwise in a worker.
+        if change := first_change(value, arrived, self.name, self.has_fields):
+            raise Mismatch(f"{change}; annotate its exact type, or convert it")
+
+    def _dump_models(self, value: object, keeps_unset: bool) -> str:
+        """A model can write what it does not read, so this finds a form that arrives unchanged."""
         for omits, by_alias in itertools.product([True] * keeps_unset + [False], [True, False]):
             form = functools.partial(_models.dump, by_alias=by_alias, omits_unset=omits)
             text = dumper(form)(value)
             try:
-                _models.check_same(value, self.load(text.encode()), self.name)
-                return text
+                problem = first_change(value, self.load(text.encode()), self.name, has_fields=True)
             except ValueError as error:
-                problem = error
-        raise ValueError(
-            f"{problem}; a model must read its own JSON, so check its aliases, validators, "
-            "serializers and excluded fields, and give a union a discriminator"
+                problem = str(error)
+            if not problem:
+                return text
+        raise Mismatch(
+            f"{problem}; a model needs its exact annotation and must read its own JSON, so check "
+            "its aliases, validators, serializers and excluded fields, and give a union a "
+            "discriminator"
         )
+
+
+def dump_untyped(value: object, name: str) -> str:
+    """Returns the JSON of a value that is read without an annotation, or raises `ValueError`."""
+    text = dumps(value)
+    if change := first_change(value, msgspec.json.decode(text), name):
+        raise Mismatch(f"{change}; use only lists, dicts with str keys, str, numbers and None")
+    return text
 
 
 def safe_types(annotation: Any) -> frozenset[type]:
@@ -175,7 +200,7 @@ class Checkpoint:
         return self.value
 
     def set(self, value: object) -> None:
-        previous, self.value = self.value, dumps(value)
+        previous, self.value = self.value, dump_untyped(value, "checkpoint")
         if (size := len(self.text().encode())) > CHECKPOINT_BYTES:
             self.value = previous
             raise ValueError(

@@ -59,6 +59,8 @@ def parts(value: Any) -> Mapping[Any, Any]:
         return {it.name: getattr(value, it.name) for it in dataclasses.fields(value)}
     if isinstance(value, msgspec.Struct):
         return msgspec.structs.asdict(value)
+    if attributes := getattr(value, "__attrs_attrs__", None):
+        return {it.name: getattr(value, it.name) for it in attributes}
     if isinstance(value, list | tuple | deque):
         return dict(enumerate(value))
     return value if isinstance(value, Mapping) else {}
@@ -86,25 +88,3 @@ def is_default(model: Any, name: Any, value: Any) -> bool:
         return field.default_factory in (list, dict, set) and not value
     is_tag = typing.get_args(field.annotation) == (value,)
     return bool(value == field.default) and not is_tag
-
-
-def check_same(sent: Any, restored: Any, path: str, in_model: bool = False) -> None:
-    """Raises if a model within `sent` has changed by more than JSON changes untyped data."""
-    if is_model(sent) and is_model(restored):
-        kind = type(restored)
-        if not isinstance(sent, kind.__pydantic_generic_metadata__["origin"] or kind):
-            raise ValueError(f"{path} would arrive as {kind.__name__}")
-        for name, it in parts(restored).items():
-            check_same(getattr(sent, name, None), it, f"{path}.{name}", in_model=True)
-    elif not is_model(sent) and (ours := parts(sent)) and ours.keys() == parts(restored).keys():
-        for key, it in parts(restored).items():
-            check_same(ours[key], it, f"{path}.{key}", in_model)
-    elif (in_model or is_model(sent)) and (sent == restored) is not True:
-        plain = sys.modules["pydantic_core"].to_jsonable_python
-        options = {"round_trip": True, "bytes_mode": "base64", "fallback": fields_or_repr}
-        if plain(sent, **options) != plain(restored, **options):
-            raise ValueError(f"{path} would arrive with another value")
-
-
-def fields_or_repr(value: Any) -> Any:
-    return getattr(value, "__dict__", None) or repr(value)

@@ -1,9 +1,9 @@
 """The parameters and the result of a job's function."""
 
 import annotationlib
-import dis
 import functools
 import inspect
+import re
 import typing
 from collections.abc import Callable
 from types import SimpleNamespace, UnionType
@@ -11,21 +11,21 @@ from typing import Any
 
 import msgspec
 
-from ._changes import dropped_fields, first_change
-from ._codec import Codec, HasModel, Mismatch, dump_plain
-from ._wire import Fields, log
+from ._changes import dropped_fields
+from ._codec import Codec, Mismatch, dumps
+from ._wire import Fields
 
-WARNINGS_MAX = 100
-
-# The types that need none of the checks of `dump_plain`.
+# The types that need none of the checks of a codec.
 EXACT = frozenset({str, int, bool, type(None)})
+# The errors of msgspec and pydantic for a class that forbids further fields.
+FORBIDDEN_FIELD = re.compile(r"contains unknown field `(.+?)`|(.+)\n.*\[type=extra_forbidden")
 
 encode = msgspec.json.Encoder().encode
 split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class UnknownArgument(TypeError):
-    """A job has an argument that this version of its function lacks."""
+    """A job has an argument, or a field in one, that this version of its function lacks."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"unknown argument {name!r}")
@@ -39,7 +39,6 @@ class Signature:
         whole, self.name = signature_of(function), name
         inner = inspect.unwrap(function)
         self._globals = getattr(inner, "__globals__", {})
-        self._code = getattr(inner, "__code__", None)
         parameters = list(whole.parameters.values())
         if not (parameters and self._takes_job(parameters[0], job_type)):
             raise TypeError(f"{name} needs a first parameter `job: waybill.Job`")
@@ -65,7 +64,6 @@ class Signature:
         self._codecs: dict[str, Codec] = {}
         self._exact_types: dict[str, frozenset[type]] = {}
         self._unusable: set[str] = set()
-        self._warnings: set[str] = set()
 
     def check(self) -> None:
         """Raises `TypeError` for an annotation by which no value can be restored."""
@@ -84,16 +82,8 @@ class Signature:
                 break
         else:
             return encode(named).decode()
-        try:
-            body = dump_plain(named)
-        except HasModel:
-            texts = {name: self._dump_argument(name, value) for name, value in named.items()}
-            return msgspec.json.encode(texts).decode()
-        for name, value in named.items():
-            codec = self._codecs.get(name) or self._senders_codec(name)
-            if codec and type(value) not in codec.safe_types:
-                self._check_argument(codec, value, msgspec.Raw(dump_plain(value)))
-        return body
+        texts = {name: self._dump_argument(name, value) for name, value in named.items()}
+        return encode(texts).decode()
 
     def load_arguments(self, body: str) -> Fields:
         """Raises `UnknownArgument`, or another error for an invalid one."""
@@ -103,77 +93,35 @@ class Signature:
                 if name not in self._parameters and (not self._rest or name == self._first):
                     raise UnknownArgument(name)
             self._bind((), texts)
-        arguments = {}
-        for name, text in texts.items():
-            codec = self._codecs.get(name) or self._codec(name)
-            arguments[name] = codec.load(text)
-            if codec.has_fields:
-                for field in dropped_fields(msgspec.json.decode(text), arguments[name]):
-                    self._warn(f"`{name}` of {self.name} drops the unknown field {field[:100]!r}")
-        return arguments
+        return {name: self._load_argument(name, text) for name, text in texts.items()}
 
     def dump_result(self, value: object) -> str:
-        """A result of another type is stored all the same, since its job has done its work."""
+        """Raises `ValueError` or `TypeError` for a result that would not arrive as it is."""
         codec = self.result
         if type(value) in EXACT and type(value) in codec.safe_types:
             return encode(value).decode()
-        text = codec.dump(value)
-        if type(value) not in codec.safe_types and codec.annotation is not type(None):
-            try:
-                self._check_arrival(codec, value, text.encode())
-            except Mismatch:
-                kind = type(value).__name__
-                self._warn(f"{self.name} returns a {kind} that its annotation cannot read")
-        return text
+        # The annotation None says that no caller reads the result.
+        return dumps(value) if codec.annotation is type(None) else codec.dump(value)
 
     def _dump_argument(self, name: str, value: object) -> msgspec.Raw:
-        codec = self._codec(name)
-        text = msgspec.Raw(codec.dump(value, keeps_unset=True))
-        if type(value) not in codec.safe_types:
-            self._check_argument(codec, value, text)
-        return text
-
-    def _check_argument(self, codec: Codec, value: object, text: msgspec.Raw) -> None:
+        codec = self._codecs.get(name) or self._senders_codec(name)
         try:
-            self._check_arrival(codec, value, text)
+            return msgspec.Raw(codec.dump(value, keeps_unset=True) if codec else dumps(value))
         except Mismatch as error:
-            if not self._is_stub:
-                raise ValueError(f"invalid arguments for {self.name}: {error}") from None
-            # The worker is in another language, and may well accept the value.
-            self._warn(f"`{codec.name}` of {self.name} gets a value against its annotation")
+            raise ValueError(f"invalid arguments for {self.name}: {error}") from None
 
-    def _check_arrival(self, codec: Codec, value: object, text: bytes | msgspec.Raw) -> None:
-        """Raises `Mismatch`, or warns of a conversion."""
-        if codec.uses_pydantic:
-            return  # Its validators may need the worker's files, and `dump` checks its models.
+    def _load_argument(self, name: str, text: msgspec.Raw) -> Any:
+        codec = self._codecs.get(name) or self._codec(name)
         try:
-            change = first_change(value, codec.load(text))
-        except Mismatch:
+            value = codec.load(text)
+        except ValueError as error:
+            if found := FORBIDDEN_FIELD.search(str(error)):
+                raise UnknownArgument(f"{name}: {(found[1] or found[2])[:100]}") from None
             raise
-        except Exception:
-            return  # The application's own code has objected, and may judge otherwise in a worker.
-        if change and codec.has_loose_union and change.is_grave():
-            raise Mismatch(f"{codec.name}: {change}, since JSON cannot tell them apart")
-        if change:
-            self._warn(f"in `{codec.name}` of {self.name}, {change}; annotate its exact type")
-
-    def _warn(self, text: str) -> None:
-        if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
-            self._warnings.add(text)
-            log.warning("%s", text)
-
-    @functools.cached_property
-    def _is_stub(self) -> bool:
-        """Whether the body is `...`, `pass` or a docstring."""
-        if not self._code:
-            return False
-        steps = dis.get_instructions(self._code)
-        idle = ("RE", "NOP", "POP_TOP", "CALL_INTRINSIC_1", "COPY_FREE")
-        # Python 3.14 loads None with LOAD_CONST, and 3.15 with LOAD_COMMON_CONSTANT.
-        return all(
-            step.argval is None if "CONST" in step.opname else step.opname.startswith(idle)
-            for step in steps
-        )
+        if codec.has_fields:
+            for field in dropped_fields(msgspec.json.decode(text), value):
+                raise UnknownArgument(f"{name}: {field[:100]}")
+        return value
 
     def _bind(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
         named = dict(zip(self._positional, args, strict=False), **kwargs)

@@ -103,6 +103,10 @@ class Results(TestCase):
             self.assertAlmostEqual(moment, timezone.now(), delta=timedelta(minutes=20))
         self.assertEqual(heard, [("READY", 0), ("RUNNING", 1), ("SUCCESSFUL", 1)])
 
+    def test_a_key_that_would_arrive_as_text_is_refused(self):
+        with self.assertRaisesRegex(ValueError, "without the key 7"):
+            echo.enqueue({7: "a"})
+
     def test_failures(self):
         results = [flaky.enqueue(1), *map(misbehave.enqueue, ("exit", "nan", "object"))]
         with self.assertLogs("django.tasks", "ERROR") as logs:

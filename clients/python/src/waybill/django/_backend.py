@@ -22,7 +22,7 @@ from msgspec.json import decode
 from .. import _arrival, _depth, _trace
 from .._channel import Channel
 from .._client import Client, pod_queue
-from .._codec import dumps
+from .._codec import dump_untyped
 from .._errors import JobNotFound, Rejected
 from .._function import check_id
 from .._hooks import METADATA_PREFIX, read_metadata
@@ -139,7 +139,7 @@ class Backend(BaseTaskBackend):
             properties[METADATA_PREFIX + _tasks.PATH] = task.module_path
         message = present(
             tag=tag,
-            body=dumps(body),
+            body=dump_untyped(body, "task"),
             priority=level_of(task.priority) if task.priority else None,
             deliverAt=due if due and due > body["enqueued_at"] else None,
             properties=properties or None,

@@ -14,7 +14,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from .._attempt import warn_of_unknown
-from .._codec import dumps
+from .._codec import dump_untyped
 from .._errors import Unavailable
 from .._job import Job
 from .._outcomes import Fail, RetryAfter, Snooze, Stopped, meaning_of
@@ -117,7 +117,7 @@ class Runner:
         task_started.send(type(self._backend), task_result=result)
         context = [TaskContext(task_result=result)] if result.task.takes_context else []
         value = normalize_json(result.task.call(*context, *result.args, **result.kwargs))
-        dumps(value)  # Django lets NaN pass.
+        dump_untyped(value, "result")  # Django lets NaN pass, and keys that are no str.
         return value
 
     def _finish(self, result: TaskResult[..., Any], **fields: object) -> None:

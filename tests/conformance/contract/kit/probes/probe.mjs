@@ -53,7 +53,7 @@ function define(queue) {
 
 async function answer(script, { do: action, id, steps, value, atMs, options }) {
   if (action === "send") {
-    const at = atMs && new Date(atMs);
+    const at = atMs && new Date(atMs).toISOString();
     return { id: (await script.send({ steps, value, at }, options)).id };
   }
   const run = script.get(id);
