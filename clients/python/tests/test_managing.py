@@ -1,6 +1,7 @@
 """Counting, listing, retrying and redriving jobs, and the helps for tests."""
 
 import asyncio
+import functools
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -40,8 +41,6 @@ def test_code_counts_lists_and_redrives_jobs(site, monkeypatch):
     assert [run.result(0) for run in runs] == list(range(6))
     with pytest.raises(waybill.Rejected, match="state must be"):
         next(queue.jobs("broken"))
-    with pytest.raises(waybill.Rejected, match="error must have"):
-        queue.redrive(error="")
 
 
 def test_code_holds_one_tenant_and_selects_jobs_by_cause_and_time(site):
@@ -140,11 +139,19 @@ def test_only_the_first_cancel_counts_even_if_its_response_is_lost(stack, tmp_pa
     assert doubtful.cancel() and not link.losses
 
 
-def test_a_redrive_takes_expired_jobs_on_request_and_warns_of_none(site, caplog):
+def test_a_redrive_takes_expired_jobs_on_request(site):
     queue = site.queue(expire_after=1)
     run = echo_on(queue).send(1)
     reaches(run, "expired")
-    assert queue.redrive() == 0 and "selects every" not in caplog.text
-    assert queue.redrive(tenant=None) == 0 and "selects every tenant" in caplog.text
+    assert queue.redrive() == 0
     assert queue.redrive(tenant="other", expired=True) == 0
     assert queue.redrive(expired=True) == 1
+
+
+@pytest.mark.parametrize("value", [None, "", " ", []])
+@pytest.mark.parametrize("name", ["function", "tenant", "error", "cause", "since", "until"])
+def test_a_condition_without_a_value_selects_no_job(name, value):
+    queue = waybill.Queue("q")
+    for call in (queue.redrive, functools.partial(queue.jobs, "failed")):
+        with pytest.raises((TypeError, ValueError), match=f"^{name} .*leave it out"):
+            call(**{name: value})

@@ -15,16 +15,16 @@ export type Counts = Record<Exclude<wire.Job["state"], "finished">, number>;
 /** Selects the jobs that meet all conditions. */
 export interface Selection {
   /** A function, or its name. */
-  function?: string | { get(id: string): unknown } | undefined;
-  tenant?: string | undefined;
+  function?: string | { get(id: string): unknown };
+  tenant?: string;
   /** A part of the last error. */
-  error?: string | undefined;
+  error?: string;
   /** The cause of the failure, as the console and `waybill job list --by cause` name it. */
-  cause?: string | undefined;
+  cause?: string;
   /** The earliest time of a job's end, or else of its arrival. */
-  since?: Date | undefined;
+  since?: Date;
   /** The first such time that is too late. */
-  until?: Date | undefined;
+  until?: Date;
 }
 
 /** The options of a list. */
@@ -78,7 +78,6 @@ export function readWithMessage(queue: RemoteQueue, id: string): Promise<wire.Jo
 export function redriveJobs(queue: RemoteQueue, selection: Selection): Promise<number> {
   checkOptions(selection, CONDITIONS);
   const conditions = conditionsOf(selection);
-  checkSet(selection);
   return changeJobs(
     queue,
     "redrive",
@@ -97,11 +96,14 @@ export function pauseOrResume(
   return queue.manage(verb, scope);
 }
 
-/** A variable that happens to be unset must not select every job. */
+/** A variable that happens to be unset or empty must not select every job. */
 function checkSet(selection: Selection): void {
-  for (const [name, value] of Object.entries(selection)) {
-    if (value === undefined || value === null) {
-      throw new TypeError(`${name} is ${String(value)}; give it a value, or leave it out`);
+  for (const name of CONDITIONS.filter((condition) => condition in selection)) {
+    const value: unknown = selection[name];
+    const isEmpty = typeof value === "string" ? !value.trim() : Array.isArray(value);
+    if (isEmpty || value === undefined || value === null) {
+      const problem = isEmpty ? "empty, or no text" : String(value);
+      throw new TypeError(`${name} is ${problem}; give it a value, or leave it out`);
     }
   }
 }
@@ -140,6 +142,7 @@ export async function changeJobs(
 }
 
 function conditionsOf(selection: Selection): wire.Conditions {
+  checkSet(selection);
   const { function: target, tenant, error, cause } = selection;
   const tag = typeof target === "object" ? (target as { name?: unknown }).name : target;
   if (target !== undefined && typeof tag !== "string") {

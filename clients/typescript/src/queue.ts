@@ -76,6 +76,10 @@ type Changes = {
     QueueOptions[Name] | null;
 };
 
+/** Unlike a parameter with a default, it tells no selection from a variable that is unset. */
+type Optional<Scope> = [] | [selection: Scope];
+const orAll = (given: Optional<Selection>): Selection => (given.length === 0 ? {} : given[0]);
+
 const defaultClient = new Client();
 
 /** A job queue. Its first send or worker creates it on the server. */
@@ -179,13 +183,13 @@ export class Queue {
    * Lets no further job start, or none of one tenant. Like `resume` and `delete`, it needs the
    * permission MANAGE.
    */
-  async pause(scope: { tenant?: string } = {}): Promise<void> {
-    await pauseOrResume(this.remote, "pause", scope);
+  async pause(...given: Optional<{ tenant?: string }>): Promise<void> {
+    await pauseOrResume(this.remote, "pause", orAll(given));
   }
 
   /** Ends the queue's pause, or the hold of one tenant. */
-  async resume(scope: { tenant?: string } = {}): Promise<void> {
-    await pauseOrResume(this.remote, "resume", scope);
+  async resume(...given: Optional<{ tenant?: string }>): Promise<void> {
+    await pauseOrResume(this.remote, "resume", orAll(given));
   }
 
   /** Deletes the queue with all its jobs and results, if it exists. */
@@ -204,8 +208,8 @@ export class Queue {
   }
 
   /** Lets the selected failed and expired jobs, by default all, begin again, and counts them. */
-  async redrive(selection: Selection = {}): Promise<number> {
-    return redriveJobs(this.remote, selection);
+  async redrive(...given: Optional<Selection>): Promise<number> {
+    return redriveJobs(this.remote, orAll(given));
   }
 
   /** Runs jobs until SIGTERM, SIGINT or the option `signal`, and then finishes the running ones. */

@@ -143,7 +143,14 @@ describe("code", { concurrency: 4 }, () => {
     assert.deepEqual(await list({ tenant: "acme" }), ['{"n":1}']);
     assert.deepEqual(await list({ error: "no & 2+" }), ['{"n":2}']);
 
-    await assert.rejects(queue.redrive({ tenant: undefined }), /tenant is undefined/);
+    for (const unset of [undefined, null, "", []] as never[]) {
+      for (const selection of [{ tenant: unset }, { function: unset }]) {
+        await assert.rejects(queue.redrive(selection), /leave it out/);
+        await assert.rejects(queue.jobs({ state: "failed", ...selection }).next(), /leave it out/);
+      }
+      await assert.rejects(queue.redrive(unset), /must be an object/);
+      await assert.rejects(queue.pause(unset), /must be an object/);
+    }
     assert.deepEqual([await first.redrive(), await first.redrive()], [true, false]);
     assert.deepEqual([await queue.redrive({ function: charge }), await queue.redrive()], [1, 1]);
     assert.equal((await queue.counts()).waiting, 213);
@@ -156,7 +163,7 @@ describe("code", { concurrency: 4 }, () => {
     });
     const held = await charge.send({ error: "no card 1" }, { tenant: "acme" });
     await charge.send({ error: "no bank" });
-    await assert.rejects(queue.pause({ tenant: undefined as never }), /tenant is undefined/);
+    await assert.rejects(queue.pause({ tenant: undefined }), /tenant is undefined/);
     await queue.pause({ tenant: "acme" });
     assert.equal(await queue.drain(), 1);
     await queue.resume({ tenant: "acme" });

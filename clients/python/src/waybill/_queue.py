@@ -23,7 +23,7 @@ from ._channel import Channel, QueueSpec
 from ._client import Client
 from ._cron import check_cron
 from ._drainer import Drain, Drainer
-from ._function import AsyncFunction, Function, check_texts, unix_millis
+from ._function import AsyncFunction, Function, unix_millis
 from ._hooks import Send
 from ._job import Job
 from ._manage import State
@@ -32,7 +32,7 @@ from ._schedule import Missed, Overlap, Schedules, settings_of
 from ._settings import QueueSettings, stated, to_fields
 from ._threads import Threads
 from ._transport import block
-from ._wire import Duration, Fields, Status, check_name, check_queue_name, log, present
+from ._wire import Duration, Fields, Status, check_name, check_queue_name, present
 
 # The default of a condition, for which None may be a variable that happens to be unset.
 LEFT_OUT: Any = object()
@@ -318,19 +318,19 @@ class Queue:
 
         Like `resume` and `delete`, it needs the permission MANAGE.
         """
-        block(self._channel(True).manage("pause", pause_body(tenant)))
+        block(self._channel(True).manage("pause", encode(given(str, tenant=tenant))))
 
     async def apause(self, *, tenant: str = LEFT_OUT) -> None:
         """Like `pause`, for asyncio."""
-        await self._channel(False).manage("pause", pause_body(tenant))
+        await self._channel(False).manage("pause", encode(given(str, tenant=tenant)))
 
     def resume(self, *, tenant: str = LEFT_OUT) -> None:
         """Ends the queue's pause, or the hold of one tenant."""
-        block(self._channel(True).manage("resume", pause_body(tenant)))
+        block(self._channel(True).manage("resume", encode(given(str, tenant=tenant))))
 
     async def aresume(self, *, tenant: str = LEFT_OUT) -> None:
         """Like `resume`, for asyncio."""
-        await self._channel(False).manage("resume", pause_body(tenant))
+        await self._channel(False).manage("resume", encode(given(str, tenant=tenant)))
 
     def delete(self) -> None:
         """Deletes the queue with all its jobs and results, if it exists."""
@@ -352,12 +352,12 @@ class Queue:
         self,
         state: State,
         *,
-        function: Function[..., object] | str | None = None,
-        tenant: str | None = None,
-        error: str | None = None,
-        cause: str | None = None,
-        since: datetime | None = None,
-        until: datetime | None = None,
+        function: Function[..., object] | str = LEFT_OUT,
+        tenant: str = LEFT_OUT,
+        error: str = LEFT_OUT,
+        cause: str = LEFT_OUT,
+        since: datetime = LEFT_OUT,
+        until: datetime = LEFT_OUT,
         arguments: bool = False,
     ) -> Generator[Status]:
         """Yields the jobs in a state that meet all conditions.
@@ -379,12 +379,12 @@ class Queue:
         self,
         state: State,
         *,
-        function: Function[..., object] | str | None = None,
-        tenant: str | None = None,
-        error: str | None = None,
-        cause: str | None = None,
-        since: datetime | None = None,
-        until: datetime | None = None,
+        function: Function[..., object] | str = LEFT_OUT,
+        tenant: str = LEFT_OUT,
+        error: str = LEFT_OUT,
+        cause: str = LEFT_OUT,
+        since: datetime = LEFT_OUT,
+        until: datetime = LEFT_OUT,
         arguments: bool = False,
     ) -> AsyncGenerator[Status]:
         """Like `jobs`, for `async for`."""
@@ -395,51 +395,35 @@ class Queue:
     def redrive(
         self,
         *,
-        function: Function[..., object] | str | None = LEFT_OUT,
-        tenant: str | None = LEFT_OUT,
-        error: str | None = LEFT_OUT,
-        cause: str | None = LEFT_OUT,
-        since: datetime | None = LEFT_OUT,
-        until: datetime | None = LEFT_OUT,
+        function: Function[..., object] | str = LEFT_OUT,
+        tenant: str = LEFT_OUT,
+        error: str = LEFT_OUT,
+        cause: str = LEFT_OUT,
+        since: datetime = LEFT_OUT,
+        until: datetime = LEFT_OUT,
         expired: bool = False,
     ) -> int:
         """Begins the failed jobs again that `jobs` would yield, and returns their number.
 
         With `expired`, it also begins the expired jobs that meet the conditions.
         """
-        selection = self._select_dead(
-            expired,
-            function=function,
-            tenant=tenant,
-            error=error,
-            cause=cause,
-            since=since,
-            until=until,
-        )
-        return block(_manage.change(self._channel(True), "redrive", selection))
+        selection = self._select("failed", function, tenant, error, cause, since, until)
+        return block(_manage.change(self._channel(True), "redrive", widen(selection, expired)))
 
     async def aredrive(
         self,
         *,
-        function: Function[..., object] | str | None = LEFT_OUT,
-        tenant: str | None = LEFT_OUT,
-        error: str | None = LEFT_OUT,
-        cause: str | None = LEFT_OUT,
-        since: datetime | None = LEFT_OUT,
-        until: datetime | None = LEFT_OUT,
+        function: Function[..., object] | str = LEFT_OUT,
+        tenant: str = LEFT_OUT,
+        error: str = LEFT_OUT,
+        cause: str = LEFT_OUT,
+        since: datetime = LEFT_OUT,
+        until: datetime = LEFT_OUT,
         expired: bool = False,
     ) -> int:
         """Like `redrive`, for asyncio."""
-        selection = self._select_dead(
-            expired,
-            function=function,
-            tenant=tenant,
-            error=error,
-            cause=cause,
-            since=since,
-            until=until,
-        )
-        return await _manage.change(self._channel(False), "redrive", selection)
+        selection = self._select("failed", function, tenant, error, cause, since, until)
+        return await _manage.change(self._channel(False), "redrive", widen(selection, expired))
 
     def _channel(self, is_blocking: bool) -> Channel:
         return self._client._channel(self._spec, is_blocking)
@@ -447,30 +431,21 @@ class Queue:
     def _select(
         self,
         state: State,
-        function: Function[..., object] | str | None,
-        tenant: str | None,
-        error: str | None,
-        cause: str | None,
-        since: datetime | None,
-        until: datetime | None,
+        function: Function[..., object] | str,
+        tenant: str,
+        error: str,
+        cause: str,
+        since: datetime,
+        until: datetime,
     ) -> Fields:
         if isinstance(function, Function):
             if function._queue.name != self._spec.name:
                 raise ValueError(f"the function belongs to queue {function._queue.name}")
             function = function._name
-        check_texts(function=function, tenant=tenant, error=error, cause=cause)
-        times = present(since=unix_millis(since), until=unix_millis(until))
-        return present(state=state, tag=function, tenant=tenant, error=error, cause=cause) | times
-
-    def _select_dead(self, expired: bool, **conditions: Any) -> Fields:
-        for name, value in conditions.items():
-            if value is None:
-                log.warning("redrive(%s=None) selects every %s; leave it out for that", name, name)
-        given = {name: None if value is LEFT_OUT else value for name, value in conditions.items()}
-        selection = self._select("failed", **given)
-        if expired:
-            del selection["state"]
-        return selection or {"all": True}
+        texts = given(str, state=state, function=function, tenant=tenant, error=error, cause=cause)
+        times = given(datetime, since=since, until=until)
+        selection = present(tag=texts.pop("function", None)) | texts
+        return selection | {name: unix_millis(time) for name, time in times.items()}
 
     def _new_drain(self, raises_errors: bool, skips_delays: bool) -> Drain:
         parents = self._drained_parents
@@ -551,10 +526,19 @@ def registries_of(queues: tuple[Queue, ...]) -> list[Registry]:
     return [queue._registry for queue in queues]
 
 
-def pause_body(tenant: object) -> bytes:
-    if tenant is LEFT_OUT:
-        return b"{}"
-    # A variable that happens to be unset must not pause every tenant.
-    if not isinstance(tenant, str):
-        raise TypeError(f"tenant must be a str, not {type(tenant).__name__}")
-    return encode({"tenant": tenant})
+def given(kind: type, **conditions: object) -> Fields:
+    """Returns the stated conditions. A variable that is unset or empty must not select all jobs."""
+    stated = {name: value for name, value in conditions.items() if value is not LEFT_OUT}
+    for name, value in stated.items():
+        if not isinstance(value, kind):
+            raise TypeError(f"{name} must be a {kind.__name__}, not {value!r}; or leave it out")
+        if not str(value).strip():
+            raise ValueError(f"{name} is empty; give it a value, or leave it out")
+    return stated
+
+
+def widen(failed: Fields, to_expired: bool) -> Fields:
+    """Without a state, a redrive takes both the failed and the expired jobs."""
+    if not to_expired:
+        return failed
+    return {name: value for name, value in failed.items() if name != "state"} or {"all": True}
