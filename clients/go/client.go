@@ -30,7 +30,7 @@ type ClientOptions struct {
 	AccessKey    string        // WAYBILL_ACCESS_KEY
 	SecretKey    string        // WAYBILL_SECRET_KEY
 	TLS          *tls.Config   // turns TLS on; WAYBILL_TLS=true, or the PEM file WAYBILL_TLS_CA
-	Namespace    string        // WAYBILL_NAMESPACE
+	Namespace    string        // WAYBILL_NAMESPACE, or else that in WAYBILL_QUEUE
 	OutboxSchema string        // of the SQL function send; WAYBILL_OUTBOX_SCHEMA, or else waybill
 	Timeout      time.Duration // for which a call is repeated; by default 30 s
 	Logger       *slog.Logger  // by default slog.Default()
@@ -40,11 +40,10 @@ type ClientOptions struct {
 type Client struct {
 	options ClientOptions
 
-	mu           sync.Mutex
-	current      *connection
-	testServer   *string // that of the current connection
-	podNamespace string
-	warnedAt     map[string]time.Time
+	mu         sync.Mutex
+	current    *connection
+	testServer *string // that of the current connection
+	warnedAt   map[string]time.Time
 }
 
 var defaultClient = NewClient(nil)
@@ -61,21 +60,13 @@ func orZero[T any](pointer *T) (value T) {
 	return value
 }
 
-// followPod takes the namespace of the pod's queue, if the code names that queue without one. A pod
-// of staging%videos would otherwise run the jobs of videos.
-func (c *Client) followPod(queue string) {
-	namespace, name, _ := strings.Cut(os.Getenv("WAYBILL_QUEUE"), "%")
-	if name != queue || c.options.Namespace != "" || os.Getenv("WAYBILL_NAMESPACE") != "" {
-		return
+// podNamespace returns the namespace of the pod's queue. A pod of staging%videos must not reach
+// production's queues.
+func podNamespace() string {
+	if namespace, _, found := strings.Cut(os.Getenv("WAYBILL_QUEUE"), "%"); found {
+		return namespace
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.current == nil {
-		c.podNamespace = namespace
-	} else if c.current.namespace != namespace {
-		advice := "create the queue before the client's first call, or set WAYBILL_NAMESPACE"
-		c.logger().Warn("waybill: a queue lacks its pod's namespace; "+advice, "queue", queue)
-	}
+	return ""
 }
 
 func (c *Client) connection() (*connection, error) {
@@ -86,7 +77,7 @@ func (c *Client) connection() (*connection, error) {
 		return c.current, nil
 	}
 	options := c.options
-	options.Namespace = cmp.Or(options.Namespace, os.Getenv("WAYBILL_NAMESPACE"), c.podNamespace)
+	options.Namespace = cmp.Or(options.Namespace, os.Getenv("WAYBILL_NAMESPACE"), podNamespace())
 	if testServer != nil {
 		options = ClientOptions{Endpoint: *testServer, Namespace: options.Namespace}
 	} else if err := options.readVariables(); err != nil {

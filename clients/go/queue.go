@@ -127,7 +127,6 @@ func NewQueue(name string, options *QueueOptions) *Queue {
 	q.handlers = map[string]handler{}
 	q.sends.submit, q.sends.patience = q.submitSends, batchPatience
 	q.ends.submit, q.ends.patience = q.submitWaits, pollPatience
-	q.client.followPod(name)
 	return q
 }
 

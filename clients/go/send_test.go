@@ -170,7 +170,7 @@ func TestAPodKeepsToItsNamespace(t *testing.T) {
 		namespace.Store(r.Header.Get("X-Mq-Namespace"))
 		server.ServeHTTP(w, r)
 	})
-	t.Setenv("WAYBILL_QUEUE", "staging%q")
+	t.Setenv("WAYBILL_QUEUE", "staging%another")
 	must(defineEcho(queueAt(options)).Send(t.Context(), number{}))
 	equal(t, namespace.Load(), "staging")
 }

@@ -313,31 +313,19 @@ def test_senders_under_gevent_leave_no_event_loop(site):
     site.python("-c", GREEN)
 
 
-def test_a_pod_of_a_queue_with_a_namespace_runs_only_that_queues_jobs(site, monkeypatch):
-    def connect(name="q", **settings):
-        return waybill.Queue(name, client=waybill.Client(site.endpoint, **settings))
+def test_a_pod_of_a_queue_with_a_namespace_reaches_only_that_namespace(site, monkeypatch):
+    def connect(**settings):
+        return waybill.Queue("q", client=waybill.Client(site.endpoint, **settings))
 
     real = echo_on(connect()).send("real")
     trial = echo_on(connect(namespace="staging")).send("trial")
-    echo_on(connect("mails")).send("mail")
-    monkeypatch.setenv("WAYBILL_QUEUE", "staging%q")
-    own, other, named = connect(), connect("mails"), connect(namespace="")
-    for queue in (own, other, named):
+    monkeypatch.setenv("WAYBILL_QUEUE", "staging%another")
+    monkeypatch.setenv("WAYBILL_NAMESPACE", "")
+    own, named = connect(), connect(namespace="")
+    for queue in (own, named):
         echo_on(queue)
     assert (own.drain(), trial.result(), real.status().state) == (1, "trial", "waiting")
-    assert (other.drain(), named.drain()) == (1, 1)
-
-
-def test_a_client_in_use_keeps_its_namespace_and_warns_once(site, monkeypatch, caplog):
-    monkeypatch.setenv("WAYBILL_QUEUE", "staging%q")
-    client = waybill.Client(site.endpoint)
-    mails = waybill.Queue("mails", client=client)
-    run = echo_on(mails).send("mail")
-    for _ in range(2):
-        waybill.Queue("q", client=client)
-    assert mails.drain() == 1
-    assert run.result() == "mail"
-    assert caplog.text.count("is not this pod's queue staging%q") == 1
+    assert named.drain() == 1
 
 
 def test_users_tls_and_namespaces(stack, tmp_path, monkeypatch):

@@ -17,7 +17,7 @@ export interface ClientOptions {
   secretKey?: string | undefined;
   /** A PEM file of authorities, which turns TLS on; by default `WAYBILL_TLS_CA`. */
   tlsCa?: string | undefined;
-  /** By default `WAYBILL_NAMESPACE`. */
+  /** By default `WAYBILL_NAMESPACE`, or else that of the queue in `WAYBILL_QUEUE`. */
   namespace?: string | undefined;
   /** The schema of the SQL function `send`; by default `WAYBILL_OUTBOX_SCHEMA`, or `waybill`. */
   outboxSchema?: string | undefined;
@@ -32,10 +32,8 @@ export class Client {
   /** @internal */
   readonly outbox: () => Outbox;
   readonly #connect: (testServer?: ClientOptions) => Connection;
-  readonly #address: ClientOptions;
   readonly #warn: (text: string) => void;
   readonly #warnings = new Set<string>();
-  #isUsed = false;
   #connection?: Connection;
   #testServer?: ClientOptions;
 
@@ -52,49 +50,17 @@ export class Client {
     ]);
     const { timeoutMs = 30_000, logger = console, outboxSchema, ...address } = options;
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
-    this.#address = address;
     this.#warn = (text) => logger.warn(`waybill: ${text}`);
-    this.outbox = () => {
-      this.#isUsed = true;
-      return {
-        schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
-        namespace: address.namespace ?? process.env.WAYBILL_NAMESPACE,
-      };
-    };
+    const namespace = () => address.namespace ?? usualNamespace();
+    this.outbox = () => ({
+      schema: outboxSchema ?? (process.env.WAYBILL_OUTBOX_SCHEMA || "waybill"),
+      namespace: namespace(),
+    });
     this.#connect = (testServer) => {
-      this.#isUsed = true;
-      const target = testServer
-        ? targetOf(
-            { ...testServer, namespace: address.namespace },
-            { WAYBILL_NAMESPACE: process.env.WAYBILL_NAMESPACE },
-          )
-        : targetOf(address, process.env);
+      const variables = testServer ? {} : process.env;
+      const target = targetOf({ ...(testServer ?? address), namespace: namespace() }, variables);
       return new Connection(target, timeoutMs, this.#warn);
     };
-  }
-
-  /**
-   * @internal Takes the namespace of the pod's queue, if the code names that queue without one. A
-   * pod of `staging%videos` would otherwise run the jobs of `videos`. A client in use keeps its
-   * namespace, in which its earlier jobs are.
-   */
-  followPod(queue: string): void {
-    const [namespace, name] = (process.env.WAYBILL_QUEUE ?? "").split("%");
-    if (
-      name !== queue ||
-      (this.#address.namespace ?? process.env.WAYBILL_NAMESPACE) !== undefined
-    ) {
-      return;
-    }
-    if (this.#isUsed) {
-      this.warnOnce(
-        `queue ${name} is not this pod's queue ${namespace}%${name}, because its client was ` +
-          "already in use without a namespace; declare the queue before the first call, or set " +
-          "WAYBILL_NAMESPACE",
-      );
-      return;
-    }
-    this.#address.namespace = namespace;
   }
 
   /** @internal Logs a line about the application's code, which stays true until that changes. */
@@ -114,13 +80,19 @@ export class Client {
   }
 }
 
+/** A pod of `staging%videos` must not reach production's queues. */
+function usualNamespace(): string | undefined {
+  const { WAYBILL_NAMESPACE, WAYBILL_QUEUE = "" } = process.env;
+  return WAYBILL_NAMESPACE || /^(.+)%/.exec(WAYBILL_QUEUE)?.[1];
+}
+
 function targetOf(options: ClientOptions, variables: Record<string, string | undefined>): Target {
   const {
     endpoint = variables.WAYBILL_ENDPOINT || "127.0.0.1:8081",
     accessKey = variables.WAYBILL_ACCESS_KEY,
     secretKey = variables.WAYBILL_SECRET_KEY,
     tlsCa = variables.WAYBILL_TLS_CA,
-    namespace = variables.WAYBILL_NAMESPACE,
+    namespace,
   } = options;
   const scheme = tlsCa || variables.WAYBILL_TLS === "true" ? "https" : "http";
   const text = endpoint.includes("://") ? endpoint : `${scheme}://${endpoint}`;

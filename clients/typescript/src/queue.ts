@@ -112,7 +112,6 @@ export class Queue {
     if (!("connection" in Object(client))) {
       throw new TypeError("client must be a Client; use new Client({ endpoint })");
     }
-    client.followPod(name);
     this.#client = client;
     this.#settings = settings;
     this.#definitions.capturesLogs = captureLogs;

@@ -258,29 +258,12 @@ describe("sending", { concurrency: 4 }, () => {
       scene.sameQueue({ client: new Client({ endpoint: scene.endpoint, namespace }) });
     const trial = await echoOf(connect("staging")).send({ n: 1 });
     await echoOf(connect()).send({ n: 2 });
-    process.env.WAYBILL_QUEUE = `staging%${scene.queue.name}`;
-    const [own, named] = [connect(), connect("")];
-    delete process.env.WAYBILL_QUEUE;
-    echoOf(own);
-    echoOf(named);
-    assert.equal(await own.drain(), 1);
+    // The tests beside this one share the variables of this process.
+    const variables = { WAYBILL_QUEUE: "staging%another", WAYBILL_NAMESPACE: "" };
+    const script = `queue.job("echo", ({ n }) => n); console.log(String(await queue.drain()));`;
+    assert.equal(await scene.spawn(script, variables).succeeds(), "1\n");
     assert.equal(await trial.result(), 1);
-    assert.equal(await named.drain(), 1);
-  });
-
-  it("keeps the namespace of a client in use, and warns once", async (t) => {
-    const scene = await Scene.open(t, server);
-    const lines: string[] = [];
-    const logger = { warn: (line: string) => void lines.push(line) };
-    const client = new Client({ endpoint: scene.endpoint, logger });
-    const early = scene.sameQueue({ client });
-    await echoOf(early).send({ n: 1 });
-    process.env.WAYBILL_QUEUE = `staging%${scene.queue.name}`;
-    scene.sameQueue({ client });
-    scene.sameQueue({ client });
-    delete process.env.WAYBILL_QUEUE;
-    assert.equal(await early.drain(), 1);
-    assert.equal(lines.filter((line) => line.includes("is not this pod's queue")).length, 1);
+    assert.equal((await scene.queue.counts()).waiting, 1);
   });
 
   it("verifies TLS, and has only its user's permissions", async (t) => {

@@ -181,7 +181,7 @@ def test_an_application_ignores_the_bindings_of_one_in_another_namespace(server)
     assert names == {"ours%videos", "theirs%clips"}
 
 
-def test_only_celerys_own_programs_take_the_namespace_of_their_pod(place, server, redis):
+def test_workers_commands_and_senders_take_the_namespace_of_their_pod(place, server, redis):
     site, pod = Deployment(*place, f"{server.url}/staging", redis), "staging%videos"
     site.settings["broker"] = server.url
     site.worker("-P solo", WAYBILL_QUEUE=pod)
@@ -190,7 +190,7 @@ def test_only_celerys_own_programs_take_the_namespace_of_their_pod(place, server
     code = f"import celery, waybill.celery; celery.Celery(broker={server.url!r}).send_task('t')"
     variables = {"PYTHONPATH": ROOT / "clients/python/src", "WAYBILL_QUEUE": pod}
     command.run(sys.executable, "-c", code, env=variables)
-    names = {pod, "staging%celery-shared", "celery"}
+    names = {pod, "staging%celery-shared", "staging%celery"}
     assert {queue["name"] for queue in server.admin("queue list")} == names
 
 

@@ -59,7 +59,7 @@ def test_a_new_project_gets_its_first_result(site, compiled):
 
 @pytest.mark.xdist_group("java-programs")
 def test_a_pod_works_in_the_namespace_of_its_queue(site, compiled):
-    command.run(*compiled, "Greetings", env=site.variables | {"WAYBILL_QUEUE": "test%greetings"})
+    command.run(*compiled, "Greetings", env=site.variables | {"WAYBILL_QUEUE": "test%another"})
     assert site.call("queues/test%25greetings")["counts"]["succeeded"] == 1
     with pytest.raises(LookupError):
         site.call("queues/greetings")

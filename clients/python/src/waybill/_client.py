@@ -11,7 +11,7 @@ from urllib.parse import quote, urlsplit
 from ._channel import AsyncChannel, BlockingChannel, Channel, QueueSpec
 from ._outbox import Outbox
 from ._transport import Endpoint, Transport, block
-from ._wire import Duration, log, seconds
+from ._wire import Duration, seconds
 
 
 class Client:
@@ -48,37 +48,11 @@ class Client:
         if not self._timeout:
             raise ValueError("timeout must be above 0")
         self._pools: dict[asyncio.AbstractEventLoop | None, Pool] = {}
-        self._is_used = False
-        self._has_warned_of_pod = False
         clients.add(self)
-
-    def _follow_pod(self, queue: str) -> None:
-        """Takes the namespace of the pod's queue, if the code names that queue without one.
-
-        A pod of `staging%videos` would otherwise run the jobs of `videos`. The operator cannot set
-        `WAYBILL_NAMESPACE` instead, as that would redirect programs that name their namespaces.
-        A client in use keeps its namespace, in which its earlier jobs are.
-        """
-        namespace, name = pod_queue()
-        is_open = self._settings["NAMESPACE"] is None and "WAYBILL_NAMESPACE" not in os.environ
-        if not namespace or name != queue or not is_open:
-            return
-        if not self._is_used:
-            self._settings["NAMESPACE"] = namespace
-        elif not self._has_warned_of_pod:
-            self._has_warned_of_pod = True
-            log.warning(
-                "queue %s is not this pod's queue %s, because its client was already in use "
-                "without a namespace; declare the queue before the first call, or set "
-                "WAYBILL_NAMESPACE",
-                name,
-                f"{namespace}%{name}",
-            )
 
     def _channel(self, queue: QueueSpec, is_blocking: bool) -> Channel:
         loop = None if is_blocking else asyncio.get_running_loop()
         if not (pool := self._pools.get(loop)):
-            self._is_used = True
             for other in list(self._pools):
                 if other and other.is_closed():
                     self._pools.pop(other, None)
@@ -90,13 +64,16 @@ class Client:
 
     def _setting(self, name: str) -> str:
         given = self._settings.get(name)
-        return os.environ.get(f"WAYBILL_{name}", "") if given is None else given
+        if given is not None:
+            return given
+        # A pod of `staging%videos` must not reach production's queues.
+        usual = pod_queue()[0] if name == "NAMESPACE" else ""
+        return os.environ.get(f"WAYBILL_{name}") or usual
 
     def _outbox(self) -> Outbox:
         schema = self._setting("OUTBOX_SCHEMA") or "waybill"
         if not re.fullmatch(r"[a-z0-9_]{1,63}", schema):
             raise ValueError("the outbox's schema must be 1 to 63 lower-case letters, digits or _")
-        self._is_used = True
         return Outbox(schema, self._setting("NAMESPACE"))
 
     def _endpoint(self) -> Endpoint:

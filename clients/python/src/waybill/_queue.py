@@ -136,7 +136,6 @@ class Queue:
         )
         self._spec = QueueSpec(check_queue_name(name), encode(settings))
         self._client = client or _client.default
-        self._client._follow_pod(name)
         self._registry = Registry(self._client, self._spec)
         self._registry.captures_logs = capture_logs
         self._drained_parents: set[str] = set()

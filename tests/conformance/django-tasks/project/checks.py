@@ -70,17 +70,8 @@ class Pods(TestCase):
             options["timeout"] = settings.LIMIT_S + 1
             return Backend("default", {"QUEUES": ["default", "reports"], "OPTIONS": options})
 
-        with mock.patch.dict(os.environ, WAYBILL_QUEUE="staging%reports"):
-            sent = backend().enqueue(echo, [], {})
-        self.assertEqual(backend(namespace="staging").get_result(sent.id).status, "READY")
-
-    def test_empty_queues_follow_the_pod_before_its_queue_is_used(self):
-        def backend(**options):
-            options["timeout"] = settings.LIMIT_S + 2
-            return Backend("any", {"QUEUES": [], "OPTIONS": options})
-
         with mock.patch.dict(os.environ, WAYBILL_QUEUE="staging%videos"):
-            sent = backend().enqueue(echo.using(backend="any", queue_name="other"), [], {})
+            sent = backend().enqueue(echo, [], {})
         self.assertEqual(backend(namespace="staging").get_result(sent.id).status, "READY")
 
 

@@ -3,7 +3,6 @@
 # mypy: allow-untyped-calls, disable-error-code="import-untyped"
 import functools
 import os
-import sys
 import threading
 import time
 from collections.abc import MutableMapping
@@ -15,7 +14,7 @@ from kombu.utils.url import parse_url
 
 from .. import _manage
 from .._channel import BlockingChannel, Channel, QueueSpec
-from .._client import Client, pod_queue
+from .._client import Client
 from .._errors import Rejected, Unavailable
 from .._transport import block
 from .._wire import Duration, Fields, log, seconds
@@ -200,17 +199,7 @@ def shared_server(
     client = Client(**settings)
     client._ca_setting = 'broker_use_ssl["ca_certs"]'
     client._fallbacks = fallbacks
-    if is_celery_program():
-        client._follow_pod(pod_queue()[1])
     return Server(client, patience, prefix)
-
-
-def is_celery_program() -> bool:
-    """Returns whether this is a worker, or a `celery` command such as beat or a probe's ping.
-
-    Another program in a labelled pod may send tasks that have nothing to do with the pod's queue.
-    """
-    return "celery.bin.celery" in sys.modules or "celery.apps.worker" in sys.modules
 
 
 def is_waybill(connection: Any) -> bool:

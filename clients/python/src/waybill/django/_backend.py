@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.tasks import Task, TaskResult
@@ -21,7 +20,7 @@ from msgspec.json import decode
 
 from .. import _arrival, _depth, _trace
 from .._channel import Channel
-from .._client import Client, pod_queue
+from .._client import Client
 from .._codec import dump_untyped
 from .._errors import JobNotFound, Rejected
 from .._function import check_id
@@ -40,11 +39,6 @@ QUEUE_RETRIES = 5
 
 # Django makes a back end for each thread and task, and these must share their connections.
 shared_client = functools.cache(Client)
-
-
-def client_options(params: Fields) -> Fields:
-    options = params.get("OPTIONS", {})
-    return {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
 
 
 class Backend(BaseTaskBackend):
@@ -68,14 +62,7 @@ class Backend(BaseTaskBackend):
                 f"the option 'database' of TASKS[{alias!r}] must name an entry of DATABASES "
                 f"that is PostgreSQL, not {self._database!r}"
             )
-        self._client = shared_client(**client_options(params))
-        # A client's first call fixes its namespace, and may come through any back end that has it.
-        for other in (params, *settings.TASKS.values()):
-            is_ours = other is params or other.get("BACKEND") == "waybill.django.Backend"
-            if is_ours and client_options(other) == client_options(params):
-                # Empty `QUEUES` allow every queue, and so the pod's.
-                for name in other.get("QUEUES", ["default"]) or [pod_queue()[1]]:
-                    self._client._follow_pod(name)
+        self._client = shared_client(**{it: options[it] for it in options if it in CLIENT_OPTIONS})
         self._settings = {it: options[it] for it in options if it in QUEUE_OPTIONS}
         self._retries: int = self._settings.pop("retries", None) or 0
         if self._retries > QUEUE_RETRIES:
@@ -154,7 +141,6 @@ class Backend(BaseTaskBackend):
         return read_result(task, {"messageId": id, "state": "waiting", "attempts": 0}, body)
 
     def _insert(self, database: str, queue: str, message: Fields) -> str:
-        self._client._follow_pod(queue)
         outbox = self._client._outbox()
         return block(outbox.send(connections[database], queue, message, is_blocking=True))
 

@@ -131,7 +131,7 @@ public final class Call<R> {
   /** Sends the job through PostgreSQL. It exists if and only if the transaction commits. */
   public Run<R> sendIn(java.sql.Connection transaction) throws SQLException {
     ObjectNode options = message(Job.nextDepth());
-    String namespace = queue.remote.connection.namespace();
+    String namespace = queue.remote.connection.namespace;
     String sql = "select \"" + queue.outboxSchema + "\".send(?, ?, ?::text::json, ?::text::json)";
     try (PreparedStatement statement = transaction.prepareStatement(sql)) {
       statement.setString(1, namespace.isEmpty() ? queue.name() : namespace + "%" + queue.name());

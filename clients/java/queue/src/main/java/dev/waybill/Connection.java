@@ -38,11 +38,12 @@ final class Connection {
   /** Null for plain HTTP. */
   final SSLContext tls;
 
+  /** Empty for none. */
+  final String namespace;
+
   final long timeoutMs;
   private final String authorization;
   private final HttpClient http;
-  private String namespace;
-  private boolean isUsed;
   private volatile boolean hasSucceeded;
 
   Connection(URI base, SSLContext tls, String authorization, String namespace, long timeoutMs) {
@@ -60,37 +61,14 @@ final class Connection {
     Threads.startTimer();
   }
 
-  /** Takes the namespace of the pod's queue, or a pod of staging would run production's jobs. */
-  synchronized void followPod(String queue) {
-    String[] parts = Checks.variable("WAYBILL_QUEUE", "").split("%");
-    if (namespace != null || parts.length != 2 || !parts[1].equals(queue)) {
-      return;
-    }
-    if (isUsed) {
-      Log.LOGGER.warn(
-          "queue {} is not this pod's queue in the namespace {}, because its client was already in"
-              + " use; declare the queue before the first call, or set WAYBILL_NAMESPACE",
-          queue,
-          parts[0]);
-    } else {
-      namespace = parts[0];
-    }
-  }
-
-  /** Returns the namespace, or an empty string. It stays the same from then on. */
-  synchronized String namespace() {
-    isUsed = true;
-    return namespace == null ? "" : namespace;
-  }
-
   Map<String, String> headers() {
     // With this header, the server reports a missing queue instead of creating a plain topic.
     Map<String, String> headers = new HashMap<>(Map.of("waybill-queue", "true"));
     if (authorization != null) {
       headers.put("authorization", authorization);
     }
-    if (!namespace().isEmpty()) {
-      headers.put("x-mq-namespace", namespace());
+    if (!namespace.isEmpty()) {
+      headers.put("x-mq-namespace", namespace);
     }
     return headers;
   }

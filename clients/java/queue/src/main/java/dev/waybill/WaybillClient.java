@@ -48,11 +48,7 @@ public final class WaybillClient {
           "invalid queue \"" + name + "\"; use 1 to 119 letters, digits, _ or -");
     }
     return queues.computeIfAbsent(
-        name,
-        _ -> {
-          connection.followPod(name);
-          return new JobQueue(new RemoteQueue(connection, name), outboxSchema);
-        });
+        name, _ -> new JobQueue(new RemoteQueue(connection, name), outboxSchema));
   }
 
   /** Also states the settings that the queue gets if it is new. */
@@ -70,12 +66,18 @@ public final class WaybillClient {
     private String accessKey = Checks.variable("WAYBILL_ACCESS_KEY", "");
     private String secretKey = Checks.variable("WAYBILL_SECRET_KEY", "");
     private String tlsCa = Checks.variable("WAYBILL_TLS_CA", "");
-    private String namespace = Checks.variable("WAYBILL_NAMESPACE", null);
+    private String namespace = Checks.variable("WAYBILL_NAMESPACE", podNamespace());
     private String outboxSchema = Checks.variable("WAYBILL_OUTBOX_SCHEMA", "waybill");
     private boolean needsTls = Checks.variable("WAYBILL_TLS", "").equals("true");
     private long timeoutMs = 30_000;
 
     private Builder() {}
+
+    /** A pod of {@code staging%videos} must not reach production's queues. */
+    private static String podNamespace() {
+      String queue = Checks.variable("WAYBILL_QUEUE", "");
+      return queue.substring(0, Math.max(queue.indexOf('%'), 0));
+    }
 
     /** Sets {@code HOST:PORT}, or a URL with {@code http} or {@code https}. */
     public Builder endpoint(String endpoint) {
