@@ -68,6 +68,9 @@ func Define[Args, Result any](
 	return function
 }
 
+// The server would refuse a larger result only after a hook has committed the job's work.
+const resultBytesMax = 4 << 20
+
 // handler decodes a job's arguments, and returns the code that yields its result as JSON.
 type handler func(body string) (func(context.Context, *Job) ([]byte, error), error)
 
@@ -90,6 +93,9 @@ func (f *Function[Args, Result]) Handle(run func(context.Context, *Job, Args) (R
 				return nil, err
 			}
 			text, err := encodeExact(result)
+			if len(text) > resultBytesMax {
+				err = errors.New("it has over 4 MiB; store it elsewhere, and return its address")
+			}
 			if err != nil {
 				return nil, Fail(fmt.Errorf("the result cannot be stored: %w", err))
 			}

@@ -61,6 +61,20 @@ func TestNoJobEndsItsWorker(t *testing.T) {
 	equal(t, must(must(echo.Send(t.Context(), number{1})).Result(t.Context())), 1)
 }
 
+func TestAHookHearsOfTooLargeAResultBeforeItCommits(t *testing.T) {
+	queue, heard := newQueue(), make(chan error, 1)
+	queue.AroundJob(func(ctx context.Context, _ *waybill.Job, next func(context.Context) error) error {
+		heard <- next(ctx)
+		return nil
+	})
+	huge := waybill.Define(queue, "huge", func(context.Context, *waybill.Job, number) (string, error) {
+		return strings.Repeat("x", 4<<20), nil
+	})
+	waybilltest.Start(t, queue)
+	mentions(t, failureOf(t, must(huge.Send(t.Context(), number{}))), "over 4 MiB")
+	mentions(t, <-heard, "over 4 MiB")
+}
+
 func TestNumbersAreNotRounded(t *testing.T) {
 	queue := newQueue()
 	type anything = map[string]any

@@ -31,9 +31,11 @@ def scope(job: waybill.Job) -> Iterator[None]:
     structlog.contextvars.bind_contextvars(job=job.id, **job.metadata)
     with sentry_sdk.isolation_scope():
         try:
-            with Session(database) as own, own.begin():
+            with Session(database) as own:
                 session.set(own)
+                job.before_save(own.commit)  # A checkpoint or a child counts on the rows so far.
                 yield
+                own.commit()
         except Exception as error:
             sentry_sdk.capture_exception(error)
             raise

@@ -77,6 +77,63 @@ def test_a_hook_has_the_thread_of_its_job_and_can_fail_it(site):
     assert len(set(threads)) == 1 and run.status().error.startswith("OSError: cannot commit")
 
 
+def test_a_transaction_commits_before_a_checkpoint_and_a_join(site):
+    queue, pending, rows = site.queue(retries=0), [], set()
+
+    def commit():
+        if "invalid" in pending:
+            raise OSError("cannot commit")
+        rows.update(pending)
+
+    @queue.around_job
+    @contextlib.contextmanager
+    def transaction(job):
+        pending.clear()
+        job.before_save(commit)
+        yield
+        commit()
+
+    @queue.job
+    def load(job, names):
+        for name in names:
+            pending.append(name)
+            job.save(name)
+
+    @queue.job
+    def split(job):
+        pending.append("page")
+        return job.gather("pages", [read.call()])[0].result()
+
+    @queue.job
+    def opaque(job):
+        pending.append("opaque")
+        return object()
+
+    read = queue.job(name="read")(lambda job: "page" in rows)
+    loading, parent, _ = load.send(["first", "invalid"]), split.send(), opaque.send()
+    queue.drain()
+    assert site.job(loading.id)["checkpoint"] == '"first"' and parent.result(0) is True
+    assert rows == {"first", "page"}
+
+
+def test_an_asynchronous_commit_needs_an_asynchronous_save(site):
+    queue, commits = site.queue(retries=0), []
+
+    async def commit():
+        commits.append(1)
+
+    @queue.job
+    async def load(job):
+        job.before_save(commit)
+        await job.asave(1)
+        job.save(2)
+
+    run = load.send()
+    queue.drain()
+    assert commits == [1] and site.job(run.id)["checkpoint"] == "1"
+    assert "use job.asave" in run.status().error
+
+
 def test_asynchronous_hooks(site):
     queue, steps = site.queue(), []
 

@@ -230,6 +230,7 @@ export class Delivery extends Job {
       queue: this.#queue,
       message: this.#message,
       signal: this.signal,
+      commit: () => this.commit(),
       joins: (this.#joinShapes ??= new Map<string, string>()),
       state: this.#stored.state,
       store: () => this.#store().then(() => this.signal.throwIfAborted()),
@@ -265,6 +266,7 @@ export class Delivery extends Job {
   /** Stores checkpoints one after another, so that a repeated one never replaces a newer one. */
   #store(change?: { value: unknown }): Promise<void> {
     const saved = Promise.resolve(this.#saves).then(async () => {
+      await this.commit();
       const { receiptHandle } = this.#message;
       const checkpoint = writeCheckpoint({ ...this.#stored, ...change });
       const stop = await this.#reports.extend.add({ receiptHandle, checkpoint }, Infinity);

@@ -18,6 +18,8 @@ import { parseArguments, type Schema } from "./schema.js";
 import { currentTrace } from "./trace.js";
 import type * as wire from "./wire.js";
 
+const RESULT_BYTES = 4 << 20;
+
 export type Handler<Args, Result, Checkpoint> = (
   args: Args,
   job: Job<Checkpoint>,
@@ -124,10 +126,7 @@ export class JobFunction<Args, Result> {
     job = new Job<Checkpoint>({ function: this.name }),
   ): Promise<Json<Result>> {
     return decode(
-      await this.execute(
-        newMessage(this.#template, args, {}).body,
-        job as Job,
-      ),
+      await this.execute(newMessage(this.#template, args, {}).body, job as Job),
     ) as Json<Result>;
   }
 
@@ -158,7 +157,12 @@ export class JobFunction<Args, Result> {
   /** @internal */
   encodeResult(result: unknown): string | undefined {
     try {
-      return encode(result, true);
+      const text = encode(result, true);
+      // The server would refuse it only after a hook has committed the job's work.
+      if (text === undefined || Buffer.byteLength(text) <= RESULT_BYTES) return text;
+      throw new RangeError(
+        "it is over the limit of 4 MiB; store it elsewhere, and return its address",
+      );
     } catch (error) {
       throw new Fail(`the result cannot be stored: ${String(error)}`);
     }

@@ -28,6 +28,7 @@ export class Job<Checkpoint = unknown> {
   readonly tick: Date | undefined;
   #checkpoint: Checkpoint | undefined;
   #signal: AbortSignal | undefined;
+  #commits?: (() => unknown)[];
 
   constructor(
     fields: {
@@ -72,6 +73,19 @@ export class Job<Checkpoint = unknown> {
     await this.storeValue?.(decode(text));
     this.#checkpoint = decode(text) as Checkpoint;
     this.signal.throwIfAborted();
+  }
+
+  /**
+   * Lets a hook commit its transaction before each checkpoint, and before `gather` sends. If
+   * `commit` throws, nothing is stored.
+   */
+  beforeSave(commit: () => unknown): void {
+    (this.#commits ??= []).unshift(commit);
+  }
+
+  /** @internal Makes the job's own work durable. As hooks end, the innermost goes first. */
+  protected async commit(): Promise<void> {
+    for (const commit of this.#commits ?? []) await commit();
   }
 
   /** Reports a fraction from 0 to 1, and a line, in the background. It never waits or fails. */

@@ -19,6 +19,8 @@ export interface Parent extends PollingParent {
   /** A digest of the calls of each join in this run, by its name. */
   joins: Map<string, string>;
   stop(reason: Stopped["reason"]): void;
+  /** Commits the rows that the children may read. */
+  commit(): Promise<void>;
 }
 
 /** The snooze of a parent with unfinished children. */
@@ -83,6 +85,7 @@ class Join {
   /** Gives the server the calls as they pass their hooks. It sends none before it has all. */
   async #store(): Promise<void> {
     const { calls, name, parent } = this;
+    await parent.commit();
     const whole = { queue: this.#queue.name, count: calls.length };
     if (calls.length === 0) return this.#call({ ...whole, children: [] });
     this.#answer = { state: "new", stored: 0 };

@@ -38,7 +38,9 @@ export function encode(value: unknown, isResult = false): string | undefined {
     const isGap = part === undefined && Array.isArray(this) && !isResult;
     const loss = isGap ? "undefined in an array" : lossOf(part);
     if (loss === undefined) return stored;
-    throw new TypeError(`${key || "the value"} is ${loss}, which JSON cannot store; use plain data`);
+    throw new TypeError(
+      `${key || "the value"} is ${loss}, which JSON cannot store; use plain data`,
+    );
   });
 }
 

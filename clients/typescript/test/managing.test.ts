@@ -55,6 +55,42 @@ describe("hooks", { concurrency: 4 }, () => {
     await assert.rejects(queue.drain({ throwErrors: true }), /await next/);
   });
 
+  it("commit before a checkpoint and a join, and never with an unstorable result", async (t) => {
+    const { queue } = await Scene.open(t, server, { retries: 0 });
+    const rows = new Set<string>();
+    let pending: string[] = [];
+    const commit = async () => {
+      await Promise.resolve();
+      if (pending.includes("invalid")) throw new Error("cannot commit");
+      for (const row of pending) rows.add(row);
+    };
+    queue.aroundJob((job, next) => {
+      pending = [];
+      job.beforeSave(commit);
+      return next().then(commit);
+    });
+    const load = queue.job("load", async (_, job) => {
+      if (job.checkpoint) return job.checkpoint;
+      for (const row of ["first", "invalid"]) {
+        pending.push(row);
+        await job.save(row);
+      }
+      return "unreached";
+    });
+    const read = queue.job("read", () => rows.has("page"));
+    const split = queue.job("split", (_, job) => {
+      pending.push("page");
+      return job.gather("pages", [read.call()]);
+    });
+    await queue.job("huge", () => pending.push("huge") && "x".repeat(4 << 20)).send();
+    const [loading, parent] = [await load.send(), await split.send()];
+    await queue.drain();
+    assert.deepEqual([[...rows].sort(), await parent.result()], [["first", "page"], [true]]);
+    await loading.redrive();
+    await queue.drain();
+    assert.equal(await loading.result(), "first");
+  });
+
   it("add metadata to a send, which the job reads", async (t) => {
     const scene = await Scene.open(t, server);
     const { queue } = scene;

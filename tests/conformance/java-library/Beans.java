@@ -1,11 +1,13 @@
 package beans;
 
 import dev.waybill.Job;
+import dev.waybill.JobFailedException;
 import dev.waybill.Run;
 import dev.waybill.WaybillClient;
 import dev.waybill.spring.WaybillAutoConfiguration;
 import dev.waybill.spring.WaybillJob;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Semaphore;
 import org.slf4j.MDC;
@@ -19,6 +21,7 @@ import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Proxied beans, each in a context of its own. It prints a line for each case. */
 public class Beans {
@@ -79,6 +82,48 @@ public class Beans {
     @Autowired SelfInjected self;
   }
 
+  static class Writer {
+    @Autowired DataSourceTransactionManager manager;
+
+    @Transactional
+    @WaybillJob(queue = "writer")
+    public void save(Job job) {
+      insert(job);
+      job.save(1);
+    }
+
+    @Transactional
+    @WaybillJob(queue = "writer")
+    public void gather(Job job) {
+      insert(job);
+      job.gather("none", List.of());
+    }
+
+    @WaybillJob(queue = "writer")
+    public void step(Job job) {
+      new TransactionTemplate(manager).executeWithoutResult(_ -> insert(job));
+      job.save(1);
+    }
+
+    @Transactional
+    @WaybillJob(queue = "writer")
+    public Object opaque(Job job) {
+      insert(job);
+      return new Object();
+    }
+
+    @Transactional
+    @WaybillJob(queue = "writer")
+    public String huge(Job job) {
+      insert(job);
+      return "x".repeat(4 << 20);
+    }
+
+    private static void insert(Job job) {
+      jdbc.update("insert into users (name) values (?)", job.id());
+    }
+  }
+
   static class Untidy {
     @WaybillJob(queue = "untidy")
     public String run() {
@@ -96,6 +141,11 @@ public class Beans {
     show("rows after a stop, scoped", () -> rowsAfterStop(ScopedStopped.class));
     show("rows after a stop, interface", () -> rowsAfterStop(StoppedTask.class));
     show("rows after a stop, self-injected", () -> rowsAfterStop(SelfInjected.class));
+    try (var context = start(Writer.class)) {
+      for (String function : List.of("save", "gather", "step", "opaque", "huge")) {
+        show(function, () -> endAndRows(function));
+      }
+    }
     show("log contexts of other jobs", Beans::inheritedContexts);
     Pools.sendAll(arguments[0]);
   }
@@ -121,6 +171,20 @@ public class Beans {
       BEGUN.acquire();
       run.cancel();
     }
+    return rowsOf(run);
+  }
+
+  private static Object endAndRows(String function) throws Exception {
+    Run<Void> run = CLIENT.queue("writer").job(function, Void.class, Void.class).call(null).send();
+    try {
+      run.result(PATIENCE);
+      return "succeeded with rows: " + rowsOf(run);
+    } catch (JobFailedException error) {
+      return "failed with rows: " + rowsOf(run);
+    }
+  }
+
+  private static Long rowsOf(Run<?> run) {
     return jdbc.queryForObject("select count(*) from users where name = ?", Long.class, run.id());
   }
 

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import inspect
 import threading
+from collections.abc import Callable
 
 from ._board import FREE, Cell, Progress, ProgressReport
 from ._channel import Channel
@@ -39,6 +41,7 @@ class Delivery:
         self._progress: Progress | None = None
         self._has_news = False
         self._reporter: asyncio.Task[None] | None = None
+        self.commits: list[Callable[[], object]] = []
         self.output: Writer | None = None
         self.spool: Spool | None = None
 
@@ -54,8 +57,21 @@ class Delivery:
         """Uses the cell that another process has occupied, and will free."""
         self.cell, self._owns_cell = cell, False
 
+    async def commit(self, is_blocking: bool) -> None:
+        """Makes the job's own work durable. As hooks end, the innermost goes first."""
+        for commit in reversed(self.commits):
+            if not inspect.isawaitable(rest := commit()):
+                continue
+            if is_blocking:
+                if inspect.iscoroutine(rest):
+                    rest.close()
+                raise TypeError("this job commits asynchronously; use job.asave and job.agather")
+            await rest
+
     async def save(self, is_blocking: bool) -> StopReason | None:
         """Stores the checkpoint, through any outage. Returns the reason if the lease has ended."""
+        if not self.is_over:
+            await self.commit(is_blocking)
         channel = self.channel.twin(is_blocking)
 
         async def call() -> StopReason | None:

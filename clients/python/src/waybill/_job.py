@@ -3,7 +3,7 @@
 import asyncio
 import functools
 import inspect
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -106,6 +106,14 @@ class Job:
         """Like `save`, for asyncio."""
         self._checkpoint.set(value)
         await self._store(is_blocking=False)
+
+    def before_save(self, commit: Callable[[], object]) -> None:
+        """Lets a hook commit its transaction before each checkpoint, and before `gather` sends.
+
+        If `commit` raises, nothing is stored. For `asave` and `agather`, it may be an `async def`.
+        """
+        if self._delivery:
+            self._delivery.commits.append(commit)
 
     def progress(self, fraction: float | None = None, text: str = "") -> None:
         """Reports a fraction from 0 to 1 and a line of text, in the background."""

@@ -79,6 +79,8 @@ class Join:
 
     async def _advance(self) -> Fields:
         answer, first = await self._call({}), 0
+        if answer["state"] == "new":
+            await self._parent.commit(self._is_blocking)  # The children may read the parent's rows.
         while answer["state"] == "new":
             answer = await self._store(first)
             first = answer.get("stored", 0)

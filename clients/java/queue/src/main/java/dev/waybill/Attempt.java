@@ -68,12 +68,8 @@ final class Attempt {
 
   /** A hook that holds a transaction must see this failure too before it commits. */
   private Object encode(Object value) {
-    try {
-      result = value == null ? null : Json.text(value);
-      return value;
-    } catch (IllegalArgumentException error) {
-      throw new Fail("the result cannot be stored: " + error.getMessage());
-    }
+    result = Json.result(value);
+    return value;
   }
 
   /**

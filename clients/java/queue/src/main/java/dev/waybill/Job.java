@@ -8,6 +8,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.CopyOnWriteArrayList;
 
 /** One attempt of a job, as its handler sees it. Any thread may use it while the handler runs. */
 public final class Job {
@@ -21,6 +22,7 @@ public final class Job {
   final Joins joins = new Joins(this);
   final OutputWriter output;
   private final Reports reports;
+  private final List<Runnable> commits = new CopyOnWriteArrayList<>();
 
   /** Checkpoints are stored one after another, so a repeated one never replaces a newer one. */
   private final Object saving = new Object();
@@ -88,6 +90,7 @@ public final class Job {
   public void save(Object value) {
     synchronized (saving) {
       Checkpoint next = new Checkpoint(Json.text(value), checkpoint.state());
+      commit();
       ObjectNode report = Json.object().put("checkpoint", next.write());
       Stopped.Reason refusal = Threads.join(reports.extend(message, report, Connection.FOR_EVER));
       if (refusal == null) {
@@ -97,6 +100,22 @@ public final class Job {
       }
     }
     throwIfStopped();
+  }
+
+  /**
+   * Lets a hook commit its transaction before each checkpoint, and before {@link #gather} sends. If
+   * {@code commit} throws, nothing is stored.
+   */
+  public void beforeSave(Runnable commit) {
+    commits.addFirst(commit);
+  }
+
+  /**
+   * Throws {@link Fail} for a result that cannot be stored. A handler that commits a transaction of
+   * its own calls it first.
+   */
+  public void checkResult(Object result) {
+    Json.result(result);
   }
 
   /** Reports a fraction from 0 to 1. It never blocks, so call it as often as you like. */
@@ -136,6 +155,11 @@ public final class Job {
   /** Like {@link #gather}, but returns the ended children, whether or not they have succeeded. */
   public <R> List<Run<R>> gatherSettled(String name, List<Call<R>> calls) {
     return joins.gather(Checks.name(name), calls);
+  }
+
+  /** Makes the job's own work durable. As hooks end, the innermost goes first. */
+  void commit() {
+    commits.forEach(Runnable::run);
   }
 
   Optional<String> property(String name) {

@@ -91,6 +91,7 @@ final class Joins {
 
   /** Gives the server the calls. It sends none before it has all. */
   private <R> JsonNode store(String name, RemoteQueue queue, List<Call<R>> calls) {
+    parent.commit(); // The children may read the parent's rows.
     List<ObjectNode> messages = calls.stream().map(call -> call.message(Map.of())).toList();
     JsonNode answer = Json.object();
     do {

@@ -47,6 +47,8 @@ final class Json {
           .reader(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
           .without(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES);
 
+  private static final int RESULT_BYTES = 4 << 20;
+
   private Json() {}
 
   /**
@@ -81,6 +83,23 @@ final class Json {
 
   static String text(Object value) {
     return new String(bytes(value), UTF_8);
+  }
+
+  /** Returns the text of a result, or null for none. Throws {@link Fail}. */
+  static String result(Object value) {
+    if (value == null) {
+      return null;
+    }
+    String problem = "it has over 4 MiB; store it elsewhere, and return its address";
+    try {
+      byte[] bytes = bytes(value);
+      if (bytes.length <= RESULT_BYTES) {
+        return new String(bytes, UTF_8);
+      }
+    } catch (IllegalArgumentException error) {
+      problem = error.getMessage();
+    }
+    throw new Fail("the result cannot be stored: " + problem);
   }
 
   /** A result or a checkpoint that is not JSON, as from a shell script, reads as a string. */

@@ -23,8 +23,11 @@ import org.springframework.util.ReflectionUtils;
 
 /** Calls an annotated method through its bean's proxy, so that {@code @Transactional} applies. */
 final class JobMethod {
-  /** The job whose method this thread runs. */
-  static final ThreadLocal<Job> RUNNING = new ThreadLocal<>();
+  /** A job, and the name of the method that returns its result. */
+  record Running(Job job, String method) {}
+
+  /** The job that this thread runs. */
+  static final ThreadLocal<Running> RUNNING = new ThreadLocal<>();
 
   private final Object bean;
   private final Method method;
@@ -65,7 +68,7 @@ final class JobMethod {
         Arrays.stream(method.getParameterTypes())
             .map(type -> type == Job.class ? job : arguments)
             .toArray();
-    RUNNING.set(job);
+    RUNNING.set(new Running(job, method.getName()));
     try {
       return method.invoke(bean, values);
     } catch (InvocationTargetException error) {

@@ -20,6 +20,7 @@ import org.springframework.context.annotation.Configuration;
     })
 @EnableConfigurationProperties(WaybillProperties.class)
 public final class WaybillAutoConfiguration {
+  static final String TRANSACTIONS = "org.springframework.transaction.TransactionStatus";
   private static final String HEALTH = "management.health.waybill.enabled";
 
   WaybillAutoConfiguration() {}
@@ -37,11 +38,11 @@ public final class WaybillAutoConfiguration {
   }
 
   @Configuration(proxyBeanMethods = false)
-  @ConditionalOnClass(name = "org.springframework.transaction.TransactionStatus")
+  @ConditionalOnClass(name = TRANSACTIONS)
   static class Transactions {
     @Bean
-    static StopRollback waybillStopRollback() {
-      return new StopRollback();
+    static JobTransactions waybillJobTransactions() {
+      return new JobTransactions();
     }
   }
 

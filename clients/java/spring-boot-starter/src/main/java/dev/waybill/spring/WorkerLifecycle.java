@@ -12,6 +12,7 @@ import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.SmartLifecycle;
+import org.springframework.util.ClassUtils;
 
 /** Runs the application's one worker. It starts last, and drains before any other bean stops. */
 final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycle {
@@ -38,6 +39,9 @@ final class WorkerLifecycle implements SmartInitializingSingleton, SmartLifecycl
   @Override
   public void afterSingletonsInstantiated() {
     queues = JobMethods.register(context.getBeanFactory(), client);
+    if (ClassUtils.isPresent(WaybillAutoConfiguration.TRANSACTIONS, context.getClassLoader())) {
+      queues.forEach(queue -> queue.aroundJob(JobTransactions::guardSaves));
+    }
     context
         .getBeanProvider(ObservationRegistry.class)
         .ifUnique(

@@ -1,6 +1,8 @@
 package dev.waybill.spring;
 
+import dev.waybill.Fail;
 import dev.waybill.Job;
+import java.util.concurrent.Callable;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.aop.Advisor;
@@ -11,16 +13,14 @@ import org.springframework.aop.support.annotation.AnnotationMatchingPointcut;
 import org.springframework.beans.factory.config.SmartInstantiationAwareBeanPostProcessor;
 import org.springframework.transaction.NoTransactionException;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/**
- * Rolls back the transaction of a stopped job. Spring commits after a checked exception, and a stop
- * arrives as {@link InterruptedException}, so half of the job's work would stay.
- */
-final class StopRollback implements SmartInstantiationAwareBeanPostProcessor {
+/** Keeps a job's state and checkpoints in agreement with what Spring's transactions commit. */
+final class JobTransactions implements SmartInstantiationAwareBeanPostProcessor {
   private final Advisor advisor =
       new DefaultPointcutAdvisor(
           new AnnotationMatchingPointcut(null, WaybillJob.class, true),
-          (MethodInterceptor) StopRollback::invoke);
+          (MethodInterceptor) JobTransactions::invoke);
 
   /** The last advice of a proxy runs inside its transaction. */
   @Override
@@ -39,17 +39,43 @@ final class StopRollback implements SmartInstantiationAwareBeanPostProcessor {
     return postProcessAfterInitialization(bean, name);
   }
 
+  /** A hook that refuses a job's checkpoints and joins while its work may be rolled back. */
+  static void guardSaves(Job job, Callable<Object> next) throws Exception {
+    job.beforeSave(
+        () -> {
+          if (isWriting()) {
+            throw new Fail(
+                "save and gather would outlive a rollback of the open transaction; commit each"
+                    + " step in another bean's @Transactional method, and call them after it");
+          }
+        });
+    next.call();
+  }
+
   private static Object invoke(MethodInvocation invocation) throws Throwable {
-    try {
+    JobMethod.Running running = JobMethod.RUNNING.get();
+    if (running == null) {
       return invocation.proceed();
+    }
+    try {
+      Object result = invocation.proceed();
+      // A job may call another job's method, whose result nobody stores.
+      if (isWriting() && invocation.getMethod().getName().equals(running.method())) {
+        running.job().checkResult(result);
+      }
+      return result;
     } catch (Exception error) {
-      Job job = JobMethod.RUNNING.get();
-      boolean isChecked = !(error instanceof RuntimeException);
-      if (isChecked && job != null && job.stopReason().isPresent()) {
+      // Spring commits after a checked exception, and a stop arrives as InterruptedException.
+      if (!(error instanceof RuntimeException) && running.job().stopReason().isPresent()) {
         markTransaction();
       }
       throw error;
     }
+  }
+
+  private static boolean isWriting() {
+    return TransactionSynchronizationManager.isActualTransactionActive()
+        && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
   }
 
   private static void markTransaction() {
