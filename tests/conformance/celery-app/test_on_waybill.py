@@ -106,9 +106,9 @@ def test_text_is_readable_while_its_task_runs(site, server):
         site.open(gate)
 
 
-def test_a_worker_without_setup_warns(site):
+def test_a_worker_without_setup_refuses_to_start(site):
     site.settings["calls_setup"] = False
-    site.worker()
+    assert site.start("w1", "worker -P solo").wait() == 1
     assert "call waybill.celery.setup(app)" in site.log()
 
 
@@ -327,6 +327,10 @@ def test_a_pod_needs_only_its_variables_and_its_queue(place, redis):
     assert "waybill queue update renders --job-timeout" in site.log()
     with pytest.raises(OperationalError, match="celery"):
         add.delay(1, 1)
+    with pytest.raises(OperationalError, match=r"cannot read the bindings.*celery-shared"):
+        add.apply_async([1, 1], exchange="media", routing_key="video.new")
+    with pytest.raises(OperationalError, match=r"cannot store a revocation.*celery-shared"):
+        site.app.control.revoke("a task that is not sent yet")
 
 
 def test_options_of_queues(site, server):

@@ -11,7 +11,6 @@ from celery.loaders import default
 from celery.loaders.app import AppLoader
 from kombu.transport import TRANSPORT_ALIASES
 
-from .._wire import log
 from . import _caller, _current, _groups, _options, _pools, _routes, _successors
 from ._current import current
 from ._server import is_waybill
@@ -64,8 +63,9 @@ def _install(app: Celery) -> None:
 def _check_setup(instance: Any, **_: object) -> None:
     """The import alone gives a worker that seems to work."""
     if instance.app not in _routes.apps and is_waybill(instance.app.connection_for_read()):
-        log.warning(
-            "this worker can lose tasks if it dies, and records failed tasks as succeeded jobs; "
+        # Celery would only log any other exception of a signal's receiver.
+        raise SystemExit(
+            "this worker would lose tasks if it died, and record failed tasks as succeeded jobs; "
             "call waybill.celery.setup(app) right after Celery()"
         )
 

@@ -54,16 +54,22 @@ class Control(control.Control):
         self, command: str, arguments: Any = None, destination: Any = None, *args: Any, **more: Any
     ) -> Any:
         """`celery control revoke` calls it too."""
-        is_done = False
+        is_done, failure = False, None
         if command == "revoke" and not destination:
             ids = (arguments or more)["task_id"]
-            is_done = self._cancel(set(map(str, maybe_list(ids) or ())), more.get("connection"))
+            try:
+                is_done = self._cancel(set(map(str, maybe_list(ids) or ())), more.get("connection"))
+            except Rejected as error:
+                failure = error  # The running workers still hear of it, but a later one would not.
         try:
-            return super().broadcast(command, arguments, destination, *args, **more)
+            replies = super().broadcast(command, arguments, destination, *args, **more)
         except OperationalError:
-            if not is_done:
+            if not (is_done or failure):
                 raise
-            return []  # The server has done all that a worker could.
+            replies = []  # If it is done, the server has done all that a worker could.
+        if failure:
+            raise OperationalError(str(failure)) from failure
+        return replies
 
     def _cancel(self, ids: set[str], connection: Any) -> bool:
         """Cancels the tasks that have not begun, and returns whether those were all."""

@@ -167,16 +167,7 @@ class Channel(ConsumingChannel):
         routes, shared = self.server.routes, self.server.shared
 
         async def look() -> set[str]:
-            try:
-                return routes.queues(exchange, key, shared.bindings())
-            except Unavailable as error:
-                if not (own := routes.queues(exchange, key, set())):
-                    raise
-                # In an outage of all brokers, this raises too. That of one must stop no send.
-                with contextlib.suppress(Rejected):
-                    self.server.size(min(own), is_patient=False)
-                shared.do_without_bindings(error)
-                return own
+            return routes.queues(exchange, key, shared.bindings())
 
         return block(self.server.channel("celery").repeat(look, self.server.patience()))
 

@@ -7,6 +7,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from .._errors import Rejected
 from .._wire import Fields
 from ._shared import Binding, Shared
 
@@ -53,7 +54,10 @@ class Routes:
     def unbind(self, queue: str, exchange: str | None = None, key: str = "") -> None:
         """Without an exchange, it removes all bindings of the queue."""
         is_temporary = queue.endswith(".pidbox") or self.is_reply_queue(queue)
-        shared = set() if is_temporary else self._shared.bindings()
+        try:
+            shared = set() if is_temporary else self._shared.bindings()
+        except Rejected:
+            shared = set()  # Such a process has stored none.
         for binding in self._bindings | shared:
             is_meant = not exchange or (binding.exchange, binding.key) == (exchange, key)
             if binding.queue == queue and is_meant:

@@ -17,7 +17,7 @@ from .._channel import Channel, QueueSpec
 from .._client import Client
 from .._errors import Rejected, Unavailable
 from .._transport import block
-from .._wire import Fields, log
+from .._wire import Fields
 from . import _loop
 from ._envelope import name_of
 from ._options import warn_once
@@ -25,7 +25,7 @@ from ._options import warn_once
 QUEUE = "celery-shared"
 # A sender uses the bindings for this long, so whoever adds one waits for as long.
 FRESH_S = 0.25
-LIST_S, AWAY_PAUSE_S, REFUSED_PAUSE_S = 10, 5, 60
+LIST_S, AWAY_PAUSE_S = 10, 5
 IDS_PER_JOB = 1000
 
 
@@ -50,7 +50,10 @@ class Shared:
         self._fresh_until = -math.inf
 
     def bindings(self) -> set[Binding]:
-        """While their broker is away, the last ones read still hold. Raises `Unavailable`."""
+        """Raises `Rejected` or `Unavailable`, since a send without them would miss queues.
+
+        While their broker is away, the last ones read still hold.
+        """
         now = time.monotonic()
         if self._bindings is not None and now < self._fresh_until:
             return self._bindings
@@ -62,19 +65,12 @@ class Shared:
             self._bindings = {it for it in found if not are_apart(it.prefix, self.prefix)}
             self._fresh_until = now + FRESH_S
         except Rejected as error:
-            warn("a send reaches only the queues that its own process has bound", error)
-            self._bindings = set()
-            self._fresh_until = now + REFUSED_PAUSE_S
+            raise explain("cannot read the bindings of exchanges", error) from None
         except Unavailable:
             if self._bindings is None:
                 raise
             self._fresh_until = time.monotonic() + AWAY_PAUSE_S
         return self._bindings
-
-    def do_without_bindings(self, error: Unavailable) -> None:
-        log.warning("for now, a send reaches only the queues that this process knows: %s", error)
-        self._bindings = set()
-        self._fresh_until = time.monotonic() + AWAY_PAUSE_S
 
     def bind(self, binding: Binding) -> None:
         """An outage holds up neither a worker's start nor a send that needs no exchange."""
@@ -95,6 +91,8 @@ class Shared:
                 block(store(is_blocking=True, patience=0))
                 if self._channel(is_blocking=True)._settings is not None:
                     time.sleep(FRESH_S)
+        except Rejected as error:
+            warn("other processes do not learn the bindings of this one", error)
         except Unavailable:
             _loop.start(store(is_blocking=False, patience=math.inf))
 
@@ -108,9 +106,7 @@ class Shared:
                 job = {"tag": "revocation", "body": ids[start : start + IDS_PER_JOB]}
                 block(sender.cancel(block(sender.send(job))))
         except Rejected as error:
-            warn("only the running workers remember a revocation", error)
-        except Unavailable as error:
-            log.warning("only the running workers remember this revocation: %s", error)
+            raise explain("cannot store a revocation", error) from None
 
     def revoked(self, since_ms: float) -> Iterator[str]:
         """Yields the ids of tasks, newest first. Raises `Unavailable` if some may be missing."""
@@ -157,5 +153,10 @@ def read[T](job: Fields, kind: type[T]) -> T | None:
         return None
 
 
+def explain(problem: str, error: Rejected) -> Rejected:
+    advice = f"create the queue {QUEUE}, and let this process use it"
+    return Rejected(f"{problem}; {advice}: {error}", error.code)
+
+
 def warn(consequence: str, error: Rejected) -> None:
-    warn_once(f"{consequence}; create the queue {QUEUE}, and let this process use it: {error}")
+    warn_once(str(explain(consequence, error)))
