@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 	"sync"
 	"time"
@@ -145,13 +144,14 @@ func (j *Job) stopped() error {
 
 // Progress reports a fraction from 0 to 1, and a line that may be empty. It never waits or fails.
 func (j *Job) Progress(fraction float64, text string) {
-	// JSON has no NaN and no infinity, and the report shares its request with those of other jobs.
-	if math.IsNaN(fraction) {
-		fraction = 0
+	newest := &progress{Text: text[:min(len(text), progressBytesMax)]}
+	// JSON has no NaN, and a percentage would show the job as done.
+	if fraction < 2 {
+		newest.Fraction = new(min(max(fraction, 0), 1))
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.progress = &progress{min(max(fraction, 0), 1), text[:min(len(text), progressBytesMax)]}
+	j.progress = newest
 	if j.delivery != nil && !j.isReporting {
 		j.isReporting = true
 		go j.sendProgress()

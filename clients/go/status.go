@@ -35,8 +35,8 @@ type Status struct {
 }
 
 type progress struct {
-	Fraction float64 `json:"fraction"`
-	Text     string  `json:"text,omitzero"`
+	Fraction *float64 `json:"fraction,omitzero"`
+	Text     string   `json:"text,omitzero"`
 }
 
 // jobStatus is a job as the server describes it.
@@ -64,7 +64,7 @@ func (j *jobStatus) public() Status {
 		Function:     j.Tag,
 		State:        j.State,
 		Attempts:     j.Attempts,
-		Progress:     j.Progress.Fraction,
+		Progress:     orZero(j.Progress.Fraction),
 		ProgressText: j.Progress.Text,
 		Worker:       j.Worker,
 		Error:        j.Error,

@@ -112,7 +112,7 @@ def test_every_outcome(site, caplog, is_async):
 
     def blocking(job, index):
         if job.checkpoint:
-            return job.attempt, job.checkpoint
+            return [job.attempt, job.checkpoint]
         job.save({"$waybill": {}})
         raise errors[index]
 
@@ -211,11 +211,19 @@ def test_a_wait_says_why_it_lasts(site, caplog, monkeypatch):
     assert caplog.text.count("still waiting") == 1
 
 
-def test_a_percentage_is_reported_once(site, caplog):
+def test_a_percentage_does_not_show_a_job_as_done(site, caplog):
     queue = site.queue()
-    queue.job(name="percent")(lambda job: job.progress(40) or job.progress(80)).send()
+
+    @queue.job
+    def percent(job):
+        job.progress(40)
+        job.progress(80, "late")
+        until("the report arrives", lambda: run.status().progress_text == "late")
+        return run.status().progress
+
+    run = percent.send()
     queue.drain()
-    assert caplog.text.count("percent reports progress outside 0 to 1") == 1
+    assert run.result(0) is None and caplog.text.count("percent reports a percentage") == 1
 
 
 def test_an_ordered_queue(site):

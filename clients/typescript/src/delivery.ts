@@ -207,7 +207,8 @@ export class Delivery extends Job {
       );
     }
     if (this.#hasEnded) return;
-    this.#progress = { fraction, text };
+    // A percentage would show the job as done.
+    this.#progress = { fraction: fraction < 2 ? fraction : undefined, text };
     const { target } = this.#queue.connection;
     this.#progressBox ??= this.#source.keeper?.relayProgress(target, this.#message.receiptHandle);
     this.#progressBox?.write(this.#progress);

@@ -119,8 +119,9 @@ class Job:
         """Reports a fraction from 0 to 1 and a line of text, in the background."""
         if self._delivery:
             fraction = None if fraction is None else float(fraction)
-            if fraction is not None and not 0 <= round(fraction, 2) <= 1:
+            if fraction is not None and fraction >= 2:
                 warn_of_range(self.function)
+                fraction = None  # A percentage would show the job as done.
             self._delivery.report_progress(Progress(fraction, printable(text[:256])))
 
     def write(self, text: str) -> None:
@@ -211,4 +212,4 @@ def relative(channel: Channel, queue: str, tag: str) -> Definition[Any]:
 
 @functools.cache  # once for each function
 def warn_of_range(function: str) -> None:
-    log.warning("%s reports progress outside 0 to 1; divide a percentage by 100", function)
+    log.warning("%s reports a percentage, which is not shown; divide it by 100", function)

@@ -129,7 +129,8 @@ public final class Job {
       Log.warnRarely("job.progress takes a fraction from 0 to 1, not a percentage");
     }
     unsentProgress = Json.object().put("text", text == null ? null : Json.wellFormed(text));
-    if (!Double.isNaN(fraction)) {
+    // A percentage would show the job as done.
+    if (fraction < 2) {
       unsentProgress.put("fraction", Math.clamp(fraction, 0, 1));
     }
     if (!isReporting) {
