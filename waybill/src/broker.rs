@@ -231,11 +231,7 @@ impl Broker {
         let Error::Refused { code, .. } = *error else {
             return Failure::failed(format!("the broker's answer cannot be read: {error}"));
         };
-        let mut failure =
-            Failure::failed(format!("the broker at {} refused: {error}", self.address));
-        if code == response::NO_PERMISSION {
-            failure = failure.caused_by(Cause::Forbidden);
-        }
+        let failure = Failure::failed(format!("the broker at {} refused: {error}", self.address));
         match code {
             response::TOPIC_NOT_EXIST => {
                 failure.absent().caused_by(Cause::UnknownName(None)).hint("waybill topic list")

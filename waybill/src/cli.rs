@@ -3,7 +3,6 @@
 pub(crate) mod first_use;
 mod kinds;
 mod layout;
-pub(crate) mod namespace;
 #[cfg(test)]
 mod page;
 mod queue_option;
@@ -18,7 +17,7 @@ use clap::error::ErrorKind;
 use crate::failure::{EXIT_CODES, Failure};
 use crate::output::{self, Format};
 use crate::{
-    bench, commands, completion, console, outbox, profile, shutdown, standalone, top, work,
+    bench, commands, completion, console, names, outbox, profile, shutdown, standalone, top, work,
 };
 
 const FIRST_JOB: &str = "\
@@ -123,7 +122,7 @@ pub(crate) struct Arguments {
     /// The words as [`Cli`] reads them.
     pub(crate) words: Vec<OsString>,
     pub(crate) matches: clap::ArgMatches,
-    /// The job queue that `--queue` has named.
+    /// The full name of the job queue that `--queue` has named.
     queue: Option<String>,
 }
 
@@ -132,6 +131,13 @@ pub(crate) fn arguments() -> Arguments {
     let command = command();
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let words = worker_defaults::add(&command, std::env::args_os().collect(), variable);
+    // A console shows all namespaces, and its actions parse the full names on its pages.
+    let (subcommand, _options) = queue_option::scan(&command, &words);
+    if !matches!(subcommand.get_name(), "standalone" | "console")
+        && let Some(namespace) = variable("WAYBILL_NAMESPACE")
+    {
+        names::set_namespace(namespace);
+    }
     let expanded = queue_option::expand(&command, words);
     let (words, queue) = expanded.unwrap_or_else(|error| error.exit());
     // Only help and errors pay for the usage lines and the layout.

@@ -74,8 +74,6 @@ impl FailureKind {
 pub(crate) enum Cause {
     /// This topic or group does not exist. `None` stands for the command's own.
     UnknownName(Option<String>),
-    /// The user lacks a permission.
-    Forbidden,
     /// The topic does not accept this type of message.
     TypeConflict,
     /// The subject's state rules the operation out, as the end of a job does its cancel.

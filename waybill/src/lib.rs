@@ -51,14 +51,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(mut arguments: cli::Arguments) -> Result<(), failure::Failure> {
+fn run(arguments: cli::Arguments) -> Result<(), failure::Failure> {
     let runtime = waybill_ops::runtime::build()
         .map_err(|error| failure::Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
         broker::audit::begin(arguments.kind(), &arguments.matches);
         let command = async {
             profile::select(&arguments.matches).await?;
-            cli::namespace::apply(&mut arguments).await?;
             cli::first_use::open_queue(&arguments).await?;
             // The profile has changed the defaults of the addresses.
             cli::Cli::parse_from(&arguments.words).run().await

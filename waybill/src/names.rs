@@ -1,24 +1,78 @@
-//! Names of topics and consumer groups, checked before anything is sent.
+//! The parsers of every name of a job queue, topic or consumer group on a command line.
+//!
+//! They check a name and put it into the namespace, so a command only ever sees full names.
 
+use std::sync::OnceLock;
+
+use waybill_protocol::internal::job_queue;
+use waybill_protocol::job::results;
 use waybill_protocol::names::{
-    DLQ_PREFIX, NameError, RETRY_PREFIX, validate_group, validate_topic,
+    DLQ_PREFIX, NAMESPACE_SEPARATOR, NameError, RETRY_PREFIX, validate_group, validate_namespace,
+    validate_topic,
 };
 
-/// Validates a topic name. System, retry and dead-letter topics are allowed.
+static NAMESPACE: OnceLock<String> = OnceLock::new();
+
+/// Sets the namespace of this process. It must precede the parsing of the arguments.
+pub(crate) fn set_namespace(namespace: String) {
+    NAMESPACE.get_or_init(|| namespace);
+}
+
+/// Returns the start of the names in the namespace, which is empty without one.
+pub(crate) fn namespace_prefix() -> String {
+    NAMESPACE.get().map(|name| format!("{name}{NAMESPACE_SEPARATOR}")).unwrap_or_default()
+}
+
+/// Returns the full name of a job queue.
+///
+/// # Errors
+/// The message names the mistake.
+pub(crate) fn queue(text: &str) -> Result<String, String> {
+    let name = full_name(text)?;
+    job_queue::check_name(&name).map(|()| name)
+}
+
+/// Returns the full name of a topic. System, retry and dead-letter topics are allowed.
 ///
 /// # Errors
 /// The message names the mistake.
 pub(crate) fn topic(text: &str) -> Result<String, String> {
-    let derived = text.strip_prefix(DLQ_PREFIX).or_else(|| text.strip_prefix(RETRY_PREFIX));
-    checked(text, derived.map_or_else(|| validate_topic(text), validate_group), "topic")
+    if validate_topic(text) == Err(NameError::System) {
+        return Ok(text.to_owned());
+    }
+    let name = full_name(text)?;
+    let derived = name.strip_prefix(DLQ_PREFIX).or_else(|| name.strip_prefix(RETRY_PREFIX));
+    checked(&name, derived.map_or_else(|| validate_topic(&name), validate_group), "topic")
 }
 
-/// Validates a consumer group name. System groups are allowed.
+/// Returns the full name of a consumer group. System groups are allowed.
 ///
 /// # Errors
 /// The message names the mistake.
 pub(crate) fn group(text: &str) -> Result<String, String> {
-    checked(text, validate_group(text), "group")
+    if validate_group(text) == Err(NameError::System) {
+        return Ok(text.to_owned());
+    }
+    let name = full_name(text)?;
+    checked(&name, validate_group(&name), "group")
+}
+
+/// Puts a name into the namespace, unless it has one. The prefix of a group's topic stays in front.
+///
+/// # Errors
+/// The namespace is invalid.
+pub(crate) fn full_name(text: &str) -> Result<String, String> {
+    let Some(namespace) = NAMESPACE.get() else { return Ok(text.to_owned()) };
+    let prefixes = [DLQ_PREFIX, RETRY_PREFIX, results::PREFIX];
+    let prefix = prefixes.into_iter().find(|prefix| text.starts_with(prefix)).unwrap_or_default();
+    let bare = text.strip_prefix(prefix).unwrap_or(text);
+    // A blank name must stay an error.
+    if bare.is_empty() || bare.contains(NAMESPACE_SEPARATOR) {
+        return Ok(text.to_owned());
+    }
+    validate_namespace(namespace)
+        .map_err(|error| format!("WAYBILL_NAMESPACE is invalid: {error}"))?;
+    Ok(format!("{prefix}{namespace}{NAMESPACE_SEPARATOR}{bare}"))
 }
 
 fn checked(text: &str, result: Result<(), NameError>, what: &str) -> Result<String, String> {

@@ -201,21 +201,6 @@ def test_a_team_manages_and_sees_only_its_own_queues(peers: Peers) -> None:
             assert link.getresponse().status == status
 
 
-def test_a_released_command_keeps_its_queue_beside_a_namespace(peers: Peers) -> None:
-    direct = Shell(cluster=peers.brokers[0].address, namespace="shop")
-    for name in ["old", "shop%old", "shop%new"]:
-        direct.text(f"queue create {name}")
-    shell = Shell(endpoint=peers.sidecar.address, namespace="shop")
-    shell.fails("job send --queue old --body x", 0, "outside the namespace shop")
-    shell.text("job send --queue new --body x")
-    misnamed = Shell(endpoint=peers.sidecar.address, namespace="my.shop")
-    misnamed.fails("job send --queue old --body x", 0, "outside the namespace")
-    misnamed.fails("queue describe new", 2, "WAYBILL_NAMESPACE is invalid")
-    shell.fails("job send --queue first --body x", 1, "the job queue first does not exist")
-    waiting = {queue["name"]: queue["counts"]["waiting"] for queue in direct.json("queue list")}
-    assert waiting == {"old": 2, "shop%old": 0, "shop%new": 1}
-
-
 def test_no_bound_lifts_a_ceiling(stack: contextlib.ExitStack, folder: Path) -> None:
     ceilings: dict[str, Any] = {"topicUnfinishedCeiling": 3, "ceilingExemptions": "big*"}
     cluster = Cluster(stack, folder, **ceilings, **FIRST_USE)

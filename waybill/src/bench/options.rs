@@ -33,10 +33,10 @@ pub(crate) struct NameServer {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Load {
     /// A topic that no application uses; create it first if the server does not do so
-    #[arg(long, default_value = OWN_NAME)]
+    #[arg(long, default_value = OWN_NAME, value_parser = crate::names::full_name)]
     pub(crate) topic: String,
     /// A group that no application uses; under another name, foreign messages end the run
-    #[arg(long, default_value = OWN_NAME)]
+    #[arg(long, default_value = OWN_NAME, value_parser = crate::names::full_name)]
     pub(crate) group: String,
     /// Number of connections, each a separate client
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=65536))]

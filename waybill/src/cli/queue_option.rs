@@ -56,7 +56,7 @@ pub(super) fn add_usage(command: Command, parents: &str) -> Command {
     command.override_usage(format!("{short}\n       {usage}"))
 }
 
-/// Replaces the option in the arguments, and returns its value. `root` comes from [`declare`].
+/// Replaces the option in the arguments, and returns the full name. `root` is from [`declare`].
 pub(super) fn expand(
     root: &Command,
     words: Vec<OsString>,
@@ -74,10 +74,10 @@ pub(super) fn expand(
         return Ok((words, None));
     };
     let error = |kind, text: String| clap::Error::raw(kind, text + "\n");
-    if let Err(why) = names::topic(name) {
+    let full_name = names::topic(name).map_err(|why| {
         let text = format!("invalid value '{}' for '--queue': {why}", name.escape_debug());
-        return Err(error(ErrorKind::InvalidValue, text));
-    }
+        error(ErrorKind::InvalidValue, text)
+    })?;
     if queues.next().is_some() {
         let text = "--queue names one job queue; run the command once for each".to_owned();
         return Err(error(ErrorKind::ArgumentConflict, text));
@@ -99,7 +99,7 @@ pub(super) fn expand(
     required.retain(|long| option(command, long).is_some_and(Arg::is_required_set));
     let takes_one = (required.len(), replaced.len()) == (1, 2)
         && root.clone().try_get_matches_from(with(&replaced)).is_err();
-    Ok((with(if takes_one { &required } else { &replaced }), Some(name.clone())))
+    Ok((with(if takes_one { &required } else { &replaced }), Some(full_name)))
 }
 
 /// An option with its value.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use waybill_admin::jobs::Unavailable;
-use waybill_sidecar::http::wire::{ErrorAnswer, ErrorDetail, FoundTopic};
+use waybill_sidecar::http::wire::{ErrorAnswer, ErrorDetail};
 
 use crate::broker::Address;
 use crate::client::{Http1Client, segment};
@@ -115,11 +115,6 @@ impl Endpoint<'_> {
             }
         }
     }
-
-    /// Fails unless a topic exists, and the user may see it.
-    pub(crate) async fn find_topic(self, name: &str) -> Result<FoundTopic, Failure> {
-        self.get(&format!("topics/{}", segment(name))).await
-    }
 }
 
 /// Gives a refusal the exit code that the same one of a broker has.
@@ -133,7 +128,6 @@ fn refusal(ErrorDetail { code, message, retryable, .. }: ErrorDetail) -> Failure
         "NOT_FOUND" | "MESSAGE_NOT_FOUND" | "SCHEDULE_NOT_FOUND" => {
             Failure::failed(message).absent()
         }
-        "FORBIDDEN" => Failure::failed(message).caused_by(Cause::Forbidden),
         "UNAUTHORIZED" => Failure::failed(message)
             .hint("a user's keys in WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY"),
         "UNKNOWN_CALL" => Failure::unavailable("the sidecar is too old for this command")
@@ -160,8 +154,7 @@ pub(crate) fn unavailable(brokers: Option<Vec<impl Into<Unavailable>>>) -> Vec<U
 
 /// Returns the query that limits a list to the namespace of the command, if it has one.
 pub(crate) fn prefix_query() -> String {
-    let prefix = profile::namespace().map(|namespace| format!("{namespace}%")).unwrap_or_default();
-    format!("prefix={}", segment(&prefix))
+    format!("prefix={}", segment(&crate::names::namespace_prefix()))
 }
 
 /// An offset names a job only together with its broker.

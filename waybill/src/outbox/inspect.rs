@@ -10,8 +10,8 @@ use waybill_postgres::Error;
 
 use super::database::{Connection, Database, DatabaseOptions, column};
 use super::schema::VERSION;
-use crate::commands::queue::queue_name;
 use crate::failure::Failure;
+use crate::names;
 use crate::output::{self, Format, counted, table};
 use crate::{quantity, timestamp};
 
@@ -29,7 +29,7 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, Default, clap::Args)]
 struct Selection {
     /// Only the rows of this job queue; may be repeated
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = names::full_name)]
     queue: Vec<String>,
     /// Only the rows with this job id
     #[arg(long, value_name = "ID")]
@@ -73,7 +73,8 @@ pub(crate) struct ResendArgs {
     #[command(flatten)]
     rows: ChangeArgs,
     /// Send the rows to this job queue instead of their own
-    #[arg(long, value_name = "NAME", value_parser = queue_name, required_if_eq("waiting", "true"))]
+    #[arg(long, value_name = "NAME", value_parser = names::queue)]
+    #[arg(required_if_eq("waiting", "true"))]
     to: Option<String>,
 }
 

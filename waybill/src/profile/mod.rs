@@ -28,7 +28,6 @@ const NO_CONTEXT: &str = "-";
 const WORKER_ENDPOINT: &str = "WAYBILL_WORKER_ENDPOINT";
 const DEFAULT_BROKER: &str = "127.0.0.1:10911";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:8081";
-const NAMESPACE: &str = "WAYBILL_NAMESPACE";
 /// The id of `--endpoint` in the commands that otherwise work through the brokers.
 pub(crate) const ADMIN_ENDPOINT: &str = "admin_endpoint";
 /// The options that name one server.
@@ -38,7 +37,6 @@ static CHOICE: OnceLock<Choice> = OnceLock::new();
 static SERVERS: OnceLock<Servers> = OnceLock::new();
 /// The addresses that the command acts on.
 static TARGET: OnceLock<String> = OnceLock::new();
-static CHOSEN_NAMESPACE: OnceLock<Option<String>> = OnceLock::new();
 
 /// The options that every command has.
 #[derive(Debug, Default, clap::Args)]
@@ -114,7 +112,6 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     // The parsed value has lost the scheme of a URL.
     let endpoint_option = ["endpoint", ADMIN_ENDPOINT].into_iter().find(|id| is_given(id));
     let typed = endpoint_option.and_then(|id| command.get_raw(id)?.next_back()?.to_str());
-    let ignores_variables = options.context.is_some();
     let given = Settings {
         cluster: options.cluster,
         endpoint: typed.map(str::to_owned),
@@ -126,9 +123,6 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
         Some(_) => endpoint_option.is_none(),
         None => settings.cluster.is_some(),
     };
-    if !names_brokers && !ignores_variables {
-        CHOSEN_NAMESPACE.get_or_init(|| settings::variable(NAMESPACE));
-    }
     if let Some(endpoint) = value(ADMIN_ENDPOINT) {
         SERVERS.get_or_init(|| Servers::through(&endpoint));
     } else if follows_worker
@@ -302,17 +296,7 @@ pub(crate) fn endpoint() -> &'static str {
     SERVERS.get().and_then(|servers| servers.endpoint.as_deref()).unwrap_or(DEFAULT_ENDPOINT)
 }
 
-/// Returns the endpoint, also if an option names it.
-pub(crate) fn sidecar() -> &'static str {
-    choice().and_then(|choice| choice.settings.endpoint.as_deref()).unwrap_or_else(endpoint)
-}
-
 /// Returns the endpoint if it does the work of this administrative command.
 pub(crate) fn admin_endpoint() -> Option<&'static str> {
     SERVERS.get().filter(|servers| servers.is_through_endpoint)?.endpoint.as_deref()
-}
-
-/// Returns the libraries' namespace, unless the command is given brokers.
-pub(crate) fn namespace() -> Option<&'static str> {
-    CHOSEN_NAMESPACE.get()?.as_deref()
 }

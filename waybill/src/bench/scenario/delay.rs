@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["plain", "trickle_topic"])]
     leave: bool,
     /// A second topic, which gets a steady trickle of messages delayed by 2 s
-    #[arg(long, value_name = "TOPIC")]
+    #[arg(long, value_name = "TOPIC", value_parser = crate::names::full_name)]
     trickle_topic: Option<String>,
     /// Messages per second to the trickle topic
     #[arg(long, default_value = "20", value_parser = super::rate)]

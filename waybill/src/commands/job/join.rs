@@ -22,7 +22,7 @@ pub(crate) struct JoinArgs {
     /// Tells the joins of one job apart: up to 64 letters, digits or any of _ - . :
     name: String,
     /// The job queue of the children, by default that of this job
-    #[arg(long)]
+    #[arg(long, value_parser = crate::names::queue)]
     queue: Option<String>,
     /// The tag of the children
     #[arg(long)]

@@ -16,7 +16,7 @@ pub(crate) struct RecallArgs {
     #[command(flatten)]
     pub(super) endpoint: Endpoint,
     /// The topic the message was sent to
-    #[arg(long)]
+    #[arg(long, value_parser = crate::names::topic)]
     pub(crate) topic: String,
     /// The recall handle as printed by `waybill message send --delay`
     #[arg(value_name = "HANDLE")]

@@ -11,7 +11,7 @@ mod show;
 use std::sync::Arc;
 
 use waybill_admin::queues::Change;
-use waybill_protocol::internal::job_queue::{Placement, Settings, check_name};
+use waybill_protocol::internal::job_queue::{Placement, Settings};
 use waybill_sidecar::http::wire::QueueHome;
 
 use self::brokers::QueueBrokers;
@@ -68,7 +68,7 @@ pub(crate) struct NameArgs {
     #[command(flatten)]
     address: Servers,
     /// The job queue
-    #[arg(value_name = "QUEUE", value_parser = queue_name)]
+    #[arg(value_name = "QUEUE", value_parser = crate::names::queue)]
     name: String,
 }
 
@@ -176,10 +176,6 @@ impl Command {
             }
         })
     }
-}
-
-pub(crate) fn queue_name(text: &str) -> Result<String, String> {
-    check_name(text).map(|()| text.to_owned())
 }
 
 /// Returns the path of a call about a job queue.

@@ -61,7 +61,8 @@ pub(super) async fn list(address: &Address, format: Format) -> Result<(), Failur
 
 async fn at_brokers(address: &Address) -> Result<Found, Failure> {
     let brokers = QueueBrokers::new(address);
-    let listing = brokers.queues().list(&|_name| true, usize::MAX).await;
+    let prefix = crate::names::namespace_prefix();
+    let listing = brokers.queues().list(&|name| name.starts_with(&prefix), usize::MAX).await;
     let results = brokers.results(listing.parts, "")?;
     let queues = CountedQueue::join(results.found.into_iter().flat_map(|(_, queues)| queues));
     Ok((queues.into_iter().map(Queue::from).collect(), results.outcome))

@@ -5,7 +5,6 @@ pub(crate) mod show;
 
 use waybill_admin::jobs::JobsError;
 use waybill_admin::schedules::{self, ScheduleError};
-use waybill_protocol::internal::job_queue;
 use waybill_protocol::internal::schedules::{
     Declared, Definition, Expected, RefusalKind, Schedule, ScheduleAnswer, ScheduleRequest,
     check_name,
@@ -54,7 +53,7 @@ pub(crate) struct QueueArgs {
     #[command(flatten)]
     address: Servers,
     /// The job queue
-    #[arg(long, value_name = "NAME", value_parser = queue_name)]
+    #[arg(long, value_name = "NAME", value_parser = crate::names::queue)]
     queue: String,
 }
 
@@ -224,10 +223,6 @@ impl QueueArgs {
     fn missing(&self, text: String) -> Failure {
         Failure::failed(text).hint(format!("waybill schedule list --queue {}", quote(&self.queue)))
     }
-}
-
-fn queue_name(text: &str) -> Result<String, String> {
-    job_queue::check_name(text).map(|()| text.to_owned())
 }
 
 fn schedule_name(text: &str) -> Result<String, String> {

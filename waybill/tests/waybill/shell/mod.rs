@@ -7,6 +7,7 @@ mod first_look;
 mod hidden_result;
 mod manners;
 mod named_server;
+mod namespace;
 mod queue_option;
 
 use std::io::Write;

@@ -255,7 +255,7 @@ pub(crate) fn run_and_end(arguments: &[&str], signal: u32) -> Option<i32> {
 /// Returns the program, cut off from the developer's own clusters.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(PROGRAM);
-    for name in ["CLUSTER", "ENDPOINT", "CONTEXT", "TLS", "TLS_CA"] {
+    for name in ["CLUSTER", "ENDPOINT", "CONTEXT", "NAMESPACE", "TLS", "TLS_CA"] {
         command.env_remove(format!("WAYBILL_{name}"));
     }
     command.env("WAYBILL_CONTEXTS_FILE", "/nowhere/contexts.yaml");
