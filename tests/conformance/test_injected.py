@@ -239,10 +239,10 @@ def test_a_restart_of_the_sidecar_releases_no_job_of_a_remoting_consumer(pod, fo
     assert "returned: 0, left: 1" in (folder / "waybill-sidecar.log").read_text()
 
 
-def test_a_worker_with_a_topic_ignores_the_variables_of_a_job_queue(pod):
+def test_a_worker_with_a_topic_has_the_concurrency_of_its_pod(pod):
     words = ["work", "--topic=renders", "--group=renders", "--log-format=json", "--", "true"]
     pod.start(WAYBILL, *words, WAYBILL_CONCURRENCY="7")
-    pod.logs('"concurrency":1')
+    pod.logs('"concurrency":7')
 
 
 def test_a_pause_that_the_operator_may_end_says_so(pod):

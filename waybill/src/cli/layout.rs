@@ -73,10 +73,7 @@ const SECTIONS: &[(&[&str], &[Section])] = &[
     (
         &["work"],
         &[
-            (
-                "Stopping",
-                "drain-timeout kill-after stop-orphans max-jobs idle-timeout offline-timeout",
-            ),
+            ("Stopping", "drain-timeout kill-after max-jobs idle-timeout offline-timeout"),
             ("With --url", "content-type header envelope url-ca ready-path keep-open stop-timeout"),
             ("Logging", "log-format"),
         ],

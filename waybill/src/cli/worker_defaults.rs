@@ -1,4 +1,4 @@
-//! The options of `waybill work` that a job queue implies, or that its pod supplies (pure).
+//! The options of `waybill work` that its pod supplies (pure).
 
 use std::ffi::OsString;
 
@@ -6,13 +6,7 @@ use clap::Command;
 
 use super::queue_option::scan;
 
-/// Each variable and its option.
-const DEFAULTS: [(&str, &str); 2] =
-    [("WAYBILL_QUEUE", "queue"), ("WAYBILL_CONCURRENCY", "concurrency")];
-/// With `--topic` it is no default, because released workers let their jobs outlive them.
-const STOP_ORPHANS: &str = "--stop-orphans";
-
-/// Adds the options that the worker of a job queue lacks.
+/// Adds the options that a worker lacks and a variable gives.
 pub(super) fn add(
     root: &Command,
     mut words: Vec<OsString>,
@@ -24,20 +18,15 @@ pub(super) fn add(
         return words;
     }
     let is_given = |long: &str| given.iter().any(|it| it.long == long);
-    if is_given("topic") || is_given("group") {
-        return words;
-    }
+    let has_source = ["queue", "topic", "group"].into_iter().any(is_given);
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    for (name, long) in DEFAULTS {
-        if !is_given(long)
-            && let Some(value) = variable(name)
-        {
-            words.insert(end, format!("--{long}={value}").into());
-        }
+    if !has_source && let Some(queue) = variable("WAYBILL_QUEUE") {
+        words.insert(end, format!("--queue={queue}").into());
     }
-    let has_queue = is_given("queue") || variable("WAYBILL_QUEUE").is_some();
-    if has_queue && !words.iter().take(end).any(|word| word == STOP_ORPHANS) {
-        words.insert(end, STOP_ORPHANS.into());
+    if !is_given("concurrency")
+        && let Some(number) = variable("WAYBILL_CONCURRENCY")
+    {
+        words.insert(end, format!("--concurrency={number}").into());
     }
     words
 }

@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::ending::{self, Ending, Outcome, Trouble};
 use super::input::Input;
@@ -18,7 +18,7 @@ use crate::client::Delivery;
 use crate::commands::job::OWN_OUTCOME;
 use crate::failure::{Failure, FailureKind};
 
-/// The time for the rest of a job's group to finish by itself, such as a filter on its output.
+/// The time for the rest of a job's group to finish by itself, such as a filter on its log.
 const LINGER: Duration = Duration::from_secs(3);
 /// The exit codes of a shell that cannot execute, or cannot find, a command.
 const SHELL_CANNOT_START: [i32; 2] = [126, 127];
@@ -49,14 +49,31 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until the program exits or must stop, and ends its process group.
+/// Waits until the program exits and, if it has succeeded, until its result is whole.
+///
+/// A filter on standard output, as in `exec > >(sort)`, may write long after the program's exit.
+async fn finish(process: &mut Process, delivery: &Delivery) -> io::Result<ExitStatus> {
+    let status = process.exited().await?;
+    if status.success() && timeout(LINGER, process.result_ends()).await.is_err() {
+        let Delivery { message_id, attempt, .. } = delivery;
+        tracing::info!(
+            message_id,
+            attempt,
+            "the job has exited, and waits for its other processes to close standard output"
+        );
+        process.result_ends().await;
+    }
+    Ok(status)
+}
+
+/// Waits until the program finishes or must stop, and ends its process group.
 async fn supervise(context: &JobContext, mut process: Process, delivery: &Delivery) -> Ending {
     let Delivery { message_id, attempt, .. } = delivery;
     tracing::info!(message_id, attempt, "job started");
     let began = Instant::now();
     let exit = tokio::select! {
         biased;
-        exit = process.exited() => Ok(exit),
+        exit = finish(&mut process, delivery) => Ok(exit),
         stop = must_stop(context, delivery) => Err(stop),
     };
     let took_ms = began.elapsed().as_millis() as u64;

@@ -86,7 +86,7 @@ SIGTERM or Ctrl-C, or the end of --drain-timeout, stops the jobs, so that other 
 them. In a pod of a ConsumerGroup's spec.workload, the worker also stops them shortly before the
 pod is killed.
 
-Without --topic, WAYBILL_QUEUE and WAYBILL_CONCURRENCY are defaults for --queue and --concurrency.
+WAYBILL_CONCURRENCY is the default for --concurrency, and WAYBILL_QUEUE for --queue.
 
 Examples:
   waybill work --queue videos -- ./encode.sh
@@ -137,9 +137,6 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
     #[arg(conflicts_with = "url")]
     kill_after: Duration,
-    /// Stop the jobs' processes if this worker is killed. --queue implies it
-    #[arg(long)]
-    stop_orphans: bool,
     /// Format of the log on standard error: text or json
     #[arg(long, value_name = "FORMAT", default_value_t)]
     log_format: LogFormat,
@@ -172,11 +169,7 @@ impl Args {
         let runner = match Handler::new(self.handler, pod)? {
             Some(handler) => Runner::Handler(Box::new(handler)),
             None => {
-                let guard = if self.stop_orphans {
-                    Guard::start(&reaper, self.kill_after)
-                } else {
-                    Guard::default()
-                };
+                let guard = Guard::start(&reaper, self.kill_after);
                 let destination = if self.result {
                     Destination::Result
                 } else if self.keep_output {

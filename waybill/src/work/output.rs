@@ -134,9 +134,14 @@ impl Relay {
         Ok(Self(progress))
     }
 
+    /// Waits until every writer has closed the stream, and all of it is read.
+    pub(super) async fn ends(&mut self) {
+        while self.0.changed().await.is_ok() {}
+    }
+
     /// Waits a moment for the stream's end. A process that has left the group may keep it open.
     pub(super) async fn closed(&mut self) -> bool {
-        timeout(OPEN_WAIT, async { while self.0.changed().await.is_ok() {} }).await.is_ok()
+        timeout(OPEN_WAIT, self.ends()).await.is_ok()
     }
 
     /// Waits until an ended job's output is written, however slow the reader is.

@@ -175,6 +175,15 @@ impl Process {
         }
     }
 
+    /// Waits until no process can add to the result, if standard output is that.
+    pub(super) async fn result_ends(&mut self) {
+        if self.destination == Some(Destination::Result)
+            && let Some(stdout) = &mut self.stdout
+        {
+            stdout.ends().await;
+        }
+    }
+
     /// Returns the flushed standard output, if that is the result.
     pub(super) fn result(&self) -> Option<Bytes> {
         let is_result = self.destination == Some(Destination::Result);

@@ -98,6 +98,21 @@ fn the_filters_of_a_job_finish_and_other_processes_are_stopped_with_a_warning() 
 }
 
 #[test]
+fn a_result_is_whole_or_its_attempt_fails() {
+    let shop = Shop::open(&["--results", "on", "--retry-max-times", "0", "--job-timeout", "1h"]);
+    let script = format!("echo first; exec 3<&0; ({GATED}; echo last) <&3 &");
+    let worker = shop.script(&["--result"], &script);
+    shop.submit("slow", &[]).ok();
+    worker.until_logged("to close standard output");
+    shop.dir.file("slow", "");
+    assert_eq!(shop.status("slow", &["--wait", "--raw"]).ok().out, "first\nlast\n");
+
+    shop.waybill.admin(&["group", "create", "workers", "--update", "--job-timeout", "1s"]).ok();
+    shop.call("endless").fails(3, &["has failed"]);
+    worker.until_logged("job stopped");
+}
+
+#[test]
 fn a_worker_runs_as_many_jobs_as_it_says_unless_the_group_has_a_number() {
     let shop = Shop::open(&[]);
     let file = shop.dir.file("lines", &"a\n".repeat(60)).display().to_string();
@@ -186,20 +201,13 @@ fn a_group_shows_the_limit_on_work_of_its_workers_sidecar() {
 }
 
 #[test]
-fn a_killed_worker_of_a_job_queue_leaves_no_process() {
+fn a_killed_worker_leaves_no_process() {
     let shop = Shop::open(&[]);
     // The worker writes the body after it has told the guard. Only SIGKILL ends the child.
     let script = "exec 2>/dev/null; cat >alive
 (trap '' TERM; echo >ready; while [ -e alive ]; do sleep 0.05; done) & echo $! >child; wait";
-    shop.waybill.client(&["job", "send", "--queue", "naps", "--body", "a"]).ok();
-    let child = Command::new(PROGRAM)
-        .args(["work", "--queue", "naps", "--endpoint", &shop.waybill.endpoint])
-        .args(["--kill-after", "1s", "--", "sh", "-c", script])
-        .current_dir(shop.dir.path())
-        .stderr(std::fs::File::create(shop.dir.path().join("log")).expect("a file"))
-        .spawn()
-        .expect("the program starts");
-    let worker = Worker { child, log: shop.dir.path().join("log") };
+    shop.send(&["a"]);
+    let worker = shop.script(&["--kill-after", "1s"], script);
     until("the job runs", || ["ready", "child"].iter().all(|it| shop.read(it).ends_with('\n')));
     assert!(super::is_running(&shop.read("child")));
     worker.signal("-KILL");
