@@ -16,6 +16,7 @@ mod console;
 mod credentials;
 mod endpoint;
 mod failure;
+mod lines;
 mod monitor;
 mod names;
 mod outbox;

@@ -1,6 +1,6 @@
 //! `waybill context`: named addresses with their keys and TLS.
 
-use std::io::{BufRead, IsTerminal, Read};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use serde::Serialize;
@@ -9,11 +9,12 @@ use waybill_net::tls::{Connector, Trust};
 
 use crate::broker::Address;
 use crate::failure::Failure;
+use crate::lines::{self, Lines};
 use crate::output::{self, Format, field};
 use crate::profile::{self, Settings, file};
 use crate::{address, terminal};
 
-const SECRET_BYTES_MAX: u64 = 4_096;
+const SECRET_BYTES_MAX: usize = 4_096;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -149,14 +150,11 @@ fn read_secret(user: &str) -> Result<String, Failure> {
         output::note(&format!("Secret key of {user}:"));
         hidden
     });
-    let mut line = String::new();
-    let read = input.lock().take(SECRET_BYTES_MAX).read_line(&mut line);
-    let secret = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-    match read.is_ok_and(|bytes| (bytes as u64) < SECRET_BYTES_MAX) && !secret.is_empty() {
-        true => Ok(secret.to_owned()),
-        false => Err(Failure::usage("standard input has no secret key")
-            .hint("printenv WAYBILL_SECRET_KEY | waybill context …")),
-    }
+    let line = Lines::new(input).next().and_then(|line| line.and_then(lines::text).ok());
+    line.filter(|secret| (1..SECRET_BYTES_MAX).contains(&secret.len())).ok_or_else(|| {
+        Failure::usage("standard input has no secret key")
+            .hint("printenv WAYBILL_SECRET_KEY | waybill context …")
+    })
 }
 
 fn choose(name: Option<String>, format: Format) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! `waybill job join`: a running job sends children, waits for them, and reads their results.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
@@ -11,6 +11,7 @@ use waybill_sidecar::http::wire::{Job, Join, JoinAnswer, JoinState, Message};
 use super::inside::{OWN_OUTCOME, through_outage, token};
 use crate::commands::message::client::Endpoint;
 use crate::failure::{Failure, FailureKind};
+use crate::lines::{self, Lines};
 use crate::output::{self, Format};
 
 /// The children of one request, and the size after which it gets no further one.
@@ -64,21 +65,22 @@ impl JoinArgs {
     }
 
     fn read_children(&self) -> Result<Vec<Message>, Failure> {
-        let mut text = String::new();
         if std::io::stdin().is_terminal() {
             return Err(
                 Failure::usage("there are no children").hint("one body a line on standard input")
             );
         }
-        let read = std::io::stdin().read_to_string(&mut text);
-        read.map_err(|error| Failure::failed(format!("cannot read the children: {error}")))?;
-        let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty());
-        let child = |line: &str| Message {
-            body: Some(line.to_owned()),
-            tag: self.tag.clone(),
-            ..Message::default()
-        };
-        Ok(lines.map(child).collect())
+        let mut children = Vec::new();
+        for (line, number) in Lines::new(std::io::stdin()).zip(1_u64..) {
+            let body = line.and_then(lines::text).map_err(|why| {
+                Failure::failed(format!("cannot read the children at line {number}: {why}"))
+            })?;
+            if !body.is_empty() {
+                let tag = self.tag.clone();
+                children.push(Message { body: Some(body), tag, ..Message::default() });
+            }
+        }
+        Ok(children)
     }
 
     fn request(&self, children: &[Message], first: u32) -> Join {

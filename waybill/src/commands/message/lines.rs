@@ -1,7 +1,7 @@
 //! Reads messages from lines of text or of JSON.
 
 use std::collections::{HashMap, VecDeque};
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +15,10 @@ use waybill_sidecar::http::NewJob;
 use waybill_sidecar::http::wire::{Lenient as _, Message};
 
 use crate::client::JobOptions;
+use crate::lines::{self, Lines};
 
-/// Maximum size of a body or a line. The server's own limit defaults to 4 MiB.
-pub(super) const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The most lines in a chunk, and the most bytes of those after its first.
+/// The most lines in a chunk. Those after its first are all from one read.
 const CHUNK_LINES: usize = 256;
-const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The options that bear on the meaning of a line of JSON.
 #[derive(Clone, Copy)]
@@ -58,21 +56,14 @@ pub(super) fn read(
 ) -> mpsc::Receiver<Chunk> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
+        let mut input = Lines::new(input);
         let mut chunk = Chunk::new();
         for number in 1.. {
-            let mut line = Vec::new();
-            let content = match (&mut input).take(BODY_BYTES_MAX + 1).read_until(b'\n', &mut line) {
-                Ok(0) => return,
-                Ok(bytes) if bytes as u64 > BODY_BYTES_MAX => {
-                    Err(format!("the line is longer than {BODY_BYTES_MAX} bytes"))
-                }
-                Ok(_) => parse(&line, number == 1, json),
-                Err(error) => Err(format!("cannot read the line: {error}")),
-            };
+            let Some(line) = input.next() else { return };
+            let content = line.and_then(|line| parse(line, json));
             chunk.extend(content.transpose().map(|content| (number, content)));
             // No line waits for input that has yet to come.
-            let is_complete = chunk.len() == CHUNK_LINES || !input.buffer().contains(&b'\n');
+            let is_complete = chunk.len() == CHUNK_LINES || !input.has_line();
             if is_complete
                 && !chunk.is_empty()
                 && sender.blocking_send(std::mem::take(&mut chunk)).is_err()
@@ -85,37 +76,17 @@ pub(super) fn read(
 }
 
 /// Returns `None` for an empty line.
-fn parse(
-    line: &[u8],
-    is_first: bool,
-    json: Option<JsonOptions>,
-) -> Result<Option<Content>, String> {
-    let line = match line {
-        // Files that were joined have a byte order mark each.
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest,
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] if is_first => {
-            return Err("the input is in UTF-16; save it in UTF-8".to_owned());
-        }
-        line => line,
-    };
-    let is_only = is_first && !line.ends_with(b"\n");
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
-    if is_only && line.contains(&b'\r') {
-        return Err("the lines end in CR alone; save the input with LF or CRLF".to_owned());
-    }
+fn parse(line: Vec<u8>, json: Option<JsonOptions>) -> Result<Option<Content>, String> {
     match json {
         Some(_) if line.trim_ascii().is_empty() => Ok(None),
-        Some(options) => from_json(object(line)?, options).map(Some),
+        Some(options) => from_json(object(&lines::text(line)?)?, options).map(Some),
         None if line.is_empty() => Ok(None),
-        None => Ok(Some(Content { body: Bytes::copy_from_slice(line), ..Content::default() })),
+        None => Ok(Some(Content { body: line.into(), ..Content::default() })),
     }
 }
 
 /// Checks that a line is one JSON object.
-fn object(line: &[u8]) -> Result<&str, String> {
-    let line =
-        str::from_utf8(line).map_err(|_| "the line is not in UTF-8; convert the input to UTF-8")?;
+fn object(line: &str) -> Result<&str, String> {
     match (line.trim_ascii().chars().next(), serde_json::from_str::<IgnoredAny>(line)) {
         (Some('{'), Ok(_)) => Ok(line.trim_ascii()),
         (Some('{'), Err(error)) if error.is_eof() => {

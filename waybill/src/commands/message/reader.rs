@@ -9,9 +9,9 @@ use waybill_protocol::message::{StoredMessage, sys_flag};
 use waybill_protocol::remoting::codes::response;
 use waybill_sidecar::grpc::decompress::decompressed;
 
-use super::lines::BODY_BYTES_MAX;
 use crate::broker::Broker;
 use crate::failure::Failure;
+use crate::lines::BODY_BYTES_MAX;
 use crate::output::{self, Format};
 
 /// The size of one pull. The reader keeps one page per queue.

@@ -16,12 +16,13 @@ use waybill_protocol::recall::RecallHandle;
 use waybill_sidecar::messaging::IGNORED_DEADLINE;
 
 use super::client::Endpoint;
-use super::lines::{BODY_BYTES_MAX, Content};
+use super::lines::Content;
 use super::own_settings::OwnSettingArgs;
 use super::send_lines;
 use super::status::JobQuery;
 use crate::client::{Client, JobOptions, MessageIds, Session, resource};
 use crate::failure::Failure;
+use crate::lines::BODY_BYTES_MAX;
 use crate::output::{self, Format};
 use crate::{names, quantity, timestamp};
 

@@ -52,9 +52,8 @@ fn read_headers(path: &Path) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
 }
 
 fn parse_headers(text: &str) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut headers = Vec::new();
-    for (number, line) in (1..).zip(text.split(['\r', '\n']).map(str::trim)) {
+    for (number, line) in (1..).zip(waybill_ops::text::plain(text).lines().map(str::trim)) {
         if !line.is_empty() {
             headers.push(parse_header(line).map_err(|error| format!("line {number}: {error}"))?);
         }

@@ -30,8 +30,9 @@ fn json_values_arrive_as_they_were_written() {
 #[test]
 fn a_bad_line_is_named_with_its_cause() {
     let server = Server::start("", "");
-    let cases: [(&str, &[u8], &[&str]); 6] = [
+    let cases: [(&str, &[u8], &[&str]); 7] = [
         ("--lines", b"a\rb\r", &["line 1", "CR alone"]),
+        ("--lines", b"a\rb\n", &["line 1", "CR alone"]),
         ("--lines", b"\xff\xfea\0\n\0", &["line 1", "UTF-16"]),
         ("--json-lines", b"{\"body\": \"caf\xe9\"}", &["line 1", "UTF-8"]),
         ("--json-lines", b"[{\"body\": 1}]", &["line 1", "array"]),

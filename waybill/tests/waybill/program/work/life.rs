@@ -260,3 +260,10 @@ fn wrong_uses_are_refused_before_any_connection() {
         run(&words).fails(2, &[said]);
     }
 }
+
+#[test]
+fn a_join_refuses_the_lines_that_a_send_refuses() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    let _worker = shop.job(&[], r"printf 'a\rb\rc\r' | waybill job join sizes");
+    shop.call("a").fails(3, &["line 1", "CR alone"]);
+}
