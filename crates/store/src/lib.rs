@@ -66,6 +66,7 @@ pub use bucket::memory::MemoryObjects;
 pub use bucket::open::open_objects;
 pub use bucket::options::{BucketCredentials, BucketOptions, DatabaseLimits, Replication};
 pub use disk::calls::{Disk, DiskUsage, RealDisk};
+pub use disk::parents::sync_parents;
 pub use engine::admission::Admit;
 pub use engine::commit::{Commit, Committed};
 pub use engine::stats::Stats;

@@ -3,3 +3,4 @@
 pub(crate) mod calls;
 pub(crate) mod lock;
 pub(crate) mod modes;
+pub(crate) mod parents;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::api::Store;
 use crate::disk::lock::DirLock;
 use crate::disk::modes::{self, LOG_DIR};
+use crate::disk::parents::sync_parents;
 use crate::engine::directory::{RESTORED, RESTORING};
 use crate::error::{StoreError, io_error};
 use crate::index::Index;
@@ -40,6 +41,7 @@ impl Import {
         check_empty(dir)?;
         let lock = DirLock::acquire(dir)?;
         check_empty(dir)?;
+        sync_parents(dir).map_err(failed)?;
         let staged = Options::new(dir.join(RESTORING));
         let prepare = || {
             // The staging directory itself stays, so that a crash leaves the mark in place.
@@ -95,10 +97,7 @@ impl Import {
             sync_dir(&self.dir)?;
             fs::remove_dir_all(&staging)
         };
-        publish().map_err(|error| io_error("finishing", &self.dir, error))?;
-        // We may lack permission to read the parent.
-        let _ = self.dir.parent().map(sync_dir);
-        Ok(())
+        publish().map_err(|error| io_error("finishing", &self.dir, error))
     }
 }
 

@@ -194,10 +194,7 @@ fn create(path: &Path, bytes: &[u8], mode: Option<u32>) -> io::Result<Creation> 
     let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     if !folder.is_dir() {
         create_folder(folder, mode)?;
-        // We may lack permission to read the repository's parent.
-        for above in folder.ancestors().skip(1).take(2) {
-            let _ = File::open(above.join(".")).and_then(|dir| dir.sync_all());
-        }
+        waybill_store::sync_parents(folder)?;
     }
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(UNFINISHED);

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use self::refusal::RequiredEnd;
 use super::state::{Snapshot, State};
 use super::{IndexCoverage, Shared, checkpoint, directory};
+use crate::disk::parents::sync_parents;
 use crate::error::{StoreError, io_error};
 use crate::index::delayed_counts::{COUNTED, DelayedCounts};
 use crate::index::load::{
@@ -93,11 +94,10 @@ fn volume_segments(
         let end = End { position: 0, segment: 0, reason: scan::NOTHING_WRITTEN };
         return Err(refusal::ends_early(&log_dir, &[], end, reached));
     }
+    // Before the segment, with which the next start would no longer count as the first.
+    sync_parents(&log_dir).map_err(|error| io_error("syncing", &log_dir, error))?;
     let (segment, _) = Segment::create(&log_dir, 0, options.segment_bytes, &*options.disk)
         .map_err(|error| io_error("creating a segment in", &log_dir, error))?;
-    // Make the new directories durable, too. We may lack permission to read the parent.
-    segment::sync_dir(dir).map_err(|error| io_error("syncing", dir, error))?;
-    let _ = dir.parent().map(segment::sync_dir);
     Ok(vec![Arc::new(segment)])
 }
 

@@ -7,6 +7,7 @@ use super::claims::{lost_claim, newest_claim};
 use super::marker::{self, Directory, Marker};
 use super::move_in::check_continues;
 use super::restore;
+use crate::disk::parents::sync_parents;
 use crate::engine::directory;
 use crate::error::{StoreError, io_error};
 use crate::index::files;
@@ -76,9 +77,7 @@ fn sync_volume(store: &Options, log: &AcquiredLog) -> Result<(), StoreError> {
             files::directories(&store.dir).iter().try_for_each(|dir| segment::sync_dir(dir))?;
         }
         segment::sync_dir(&store.log_dir())?;
-        // We may lack permission to read the parent.
-        let _ = store.dir.parent().map(segment::sync_dir);
-        segment::sync_dir(&store.dir)
+        sync_parents(&store.log_dir())
     };
     sync_rest().map_err(|error| io_error("syncing", &store.dir, error))
 }
