@@ -27,6 +27,8 @@ const SETTINGS: &str = "waybill.dev/settings";
 const HOUR_MS: i64 = 3_600_000;
 /// The pause after a failed Job.
 const RETRY_MS: i64 = 600_000;
+/// How long a backup waits for a broker that is not ready, before it saves the others.
+const ABSENCE_MS: i64 = 600_000;
 /// Defaults that apply only if a quota requires a value.
 const RESOURCES: pods::Defaults = [("cpu", "100m", "1"), ("memory", "128Mi", "512Mi")];
 
@@ -278,29 +280,35 @@ pub(crate) struct Schedule<'a> {
     pub(crate) is_overdue: bool,
 }
 
-/// Plans backups, given the `jobs` from oldest to newest. `desired` is `None` if none can start.
+/// Plans the backups of the first `brokers` brokers, given the `jobs` from oldest to newest.
 pub(crate) fn schedule<'a>(
     broker: &Broker,
     backup: &Backup,
+    brokers: i32,
     jobs: &'a [DynamicObject],
-    desired: Option<&Value>,
+    desired: &Value,
     now_ms: i64,
 ) -> Schedule<'a> {
     let every_ms = HOUR_MS * i64::from(backup.every_hours);
+    let ready = broker.status.as_ref().map_or(0, |status| status.ready_replicas);
+    let are_all_ready = ready >= brokers;
+    let unready_ms = || millis(&broker.conditions().first()?.last_transition_time);
+    let has_waited = unready_ms().is_some_and(|at| now_ms - at >= ABSENCE_MS);
+    let can_start = brokers > 0 && ready > 0 && (are_all_ready || has_waited);
     let has_ended = |job: &DynamicObject| has_succeeded(job) || failure(job).is_some();
-    let is_due = |job: &DynamicObject, desired: &Value| {
+    let is_due = |job: &DynamicObject| {
         let is_old = created_ms(job).is_some_and(|at| now_ms - at >= every_ms);
-        needs_repeating(job, desired, now_ms)
+        // Every Job fails while a broker is away, and a repeat would read the other logs in vain.
+        (are_all_ready && needs_repeating(job, desired, now_ms))
             || (has_ended(job) && (is_old || differs(job, desired, REQUEST)))
     };
-    let start = desired.is_some_and(|desired| jobs.last().is_none_or(|job| is_due(job, desired)));
+    let start = can_start && jobs.last().is_none_or(is_due);
     let good = jobs.iter().rfind(|job| has_succeeded(job));
     let failed = jobs.iter().rfind(|job| has_ended(job)).filter(|job| !has_succeeded(job));
     let running = jobs.last().filter(|job| !start && !has_ended(job));
     let kept = [good, failed, running];
     let is_kept = |job: &DynamicObject| kept.iter().flatten().any(|it| std::ptr::eq(*it, job));
     // Without a Job, the wait began when the brokers stopped being ready.
-    let unready_ms = || millis(&broker.conditions().first()?.last_transition_time);
     let since_ms = good.or(jobs.first()).map_or_else(unready_ms, created_ms);
     Schedule {
         start,

@@ -55,9 +55,7 @@ async fn apply_schedule(
     let tls = broker_tls::authorities(broker, context).await?;
     let builder = jobs.builder(store, "spec.backup.objects").await?;
     let desired = builder.backup(backup, brokers, tls.as_ref(), now_ms).map_err(invalid)?;
-    let is_ready =
-        brokers > 0 && broker.status.as_ref().is_some_and(|it| it.ready_replicas >= brokers);
-    let plan = schedule(broker, backup, &existing, is_ready.then_some(&desired), now_ms);
+    let plan = schedule(broker, backup, brokers, &existing, &desired, now_ms);
     for job in plan.delete {
         jobs.delete(job).await?;
     }
@@ -71,7 +69,7 @@ async fn apply_schedule(
     }
     let cause = match plan.running.is_some() || plan.start {
         true => "its Job has not finished",
-        false => "it waits until all brokers are ready",
+        false => "it waits for brokers that are not ready",
     };
     Ok(plan.is_overdue.then(|| format!("more than an hour overdue: {cause}")))
 }

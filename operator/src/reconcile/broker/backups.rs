@@ -8,7 +8,9 @@ use super::backup_jobs;
 use crate::api::{Broker, Reason};
 use crate::manifests::backup_jobs::origin;
 use crate::manifests::backups::{claim_name, claims, plan, restored_backup, selector, snapshots};
+use crate::names::number_of;
 use crate::reconcile::objects::ApplyError;
+use crate::reconcile::pods::ObservedPod;
 use crate::reconcile::status::Outcome;
 use crate::reconcile::{ApiError, Context, while_doing};
 
@@ -22,6 +24,7 @@ const NO_SNAPSHOTS: &str = "the cluster has no VolumeSnapshots: install a snapsh
 pub(crate) async fn reconcile(
     broker: &Broker,
     brokers: i32,
+    pods: &[ObservedPod],
     context: &Context,
 ) -> Result<Option<Outcome>, ApiError> {
     let Some(backup) = broker.spec.backup.as_ref() else {
@@ -30,7 +33,7 @@ pub(crate) async fn reconcile(
     if let Some(store) = &backup.objects {
         return backup_jobs::back_up(broker, backup, store, brokers, context).await;
     }
-    match apply_plan(broker, backup, brokers, context).await {
+    match apply_plan(broker, backup, brokers, pods, context).await {
         Ok(failure) => Ok(failure.map(|message| failed(&message))),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Some(failed(NO_SNAPSHOTS))),
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
@@ -48,6 +51,7 @@ async fn apply_plan(
     broker: &Broker,
     backup: &crate::api::Backup,
     brokers: i32,
+    pods: &[ObservedPod],
     context: &Context,
 ) -> Result<Option<String>, kube::Error> {
     let api = api(broker, context);
@@ -62,7 +66,15 @@ async fn apply_plan(
             Err(error) => return Err(error),
         }
     }
+    let emptied = emptied_claims(broker, pods);
     for snapshot in plan.make {
+        // The backup so stays partial, and neither is the latest nor replaces one with that log.
+        if emptied
+            .iter()
+            .any(|claim| snapshot["spec"]["source"]["persistentVolumeClaimName"] == *claim)
+        {
+            continue;
+        }
         let snapshot: DynamicObject =
             serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
         match api.create(&PostParams::default(), &snapshot).await {
@@ -73,6 +85,16 @@ async fn apply_plan(
         }
     }
     Ok(plan.failure)
+}
+
+/// Returns the claims of the brokers that report a lost log.
+fn emptied_claims(broker: &Broker, pods: &[ObservedPod]) -> Vec<String> {
+    let has_lost = |pod: &&ObservedPod| {
+        let log = pod.effective().and_then(|effective| effective.log.as_ref());
+        log.is_some_and(|log| !log.lost.is_empty())
+    };
+    let claim = |pod: &ObservedPod| claim_name(&broker.name_any(), number_of(&pod.name()));
+    pods.iter().filter(has_lost).map(claim).collect()
 }
 
 /// Creates a new Broker's claims from the backup that it names. Returns why the brokers cannot

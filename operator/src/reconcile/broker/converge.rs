@@ -203,7 +203,7 @@ async fn apply_rest(
     let has_source = has_bucket || mode == StorageMode::Volumes;
     // A new Broker has nothing to back up yet.
     let brokers = if before.ready > 0 && has_source { before.desired } else { 0 };
-    let backup = backups::reconcile(broker, brokers, context).await?;
+    let backup = backups::reconcile(broker, brokers, pods, context).await?;
     let console = console::reconcile(broker, context).await?;
     let losses = known_logs::losses(&plan.observed.known_logs, pods);
     Ok((grown, losses.or(full_disks(pods, mode)).or(backup).or(problem).or(console)))

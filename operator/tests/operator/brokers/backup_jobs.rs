@@ -167,6 +167,26 @@ async fn a_failure_is_quoted_and_reported_until_a_job_succeeds() {
 }
 
 #[tokio::test]
+async fn the_other_brokers_are_backed_up_on_schedule_while_one_is_down() {
+    let rig = rig(&scheduled(&bucket()));
+    rig.settle().await;
+    succeed(&rig, FIRST);
+    let set_ready = |status: &str| {
+        let edit = |pod: &mut Value| pod["status"]["conditions"][0]["status"] = json!(status);
+        rig.api.edit("pods", "main-broker-1", edit);
+    };
+    set_ready("False");
+    at(&rig, 6 * HOUR_MS - MINUTE_MS).await;
+    assert_eq!(at(&rig, 6 * HOUR_MS + 5 * MINUTE_MS).await, [FIRST], "it may only be restarting");
+    let partial = "main-backup-20270115-141000";
+    assert_eq!(at(&rig, 6 * HOUR_MS + 10 * MINUTE_MS).await, [FIRST, partial]);
+    fail(&rig, partial, "error: the backup lacks main-broker-1").await;
+    assert_eq!(at(&rig, 7 * HOUR_MS).await, [FIRST, partial], "a repeat would fail too");
+    set_ready("True");
+    assert_eq!(at(&rig, 8 * HOUR_MS).await, [FIRST, partial, "main-backup-20270115-160000"]);
+}
+
+#[tokio::test]
 async fn an_unusable_schedule_is_reported_and_does_not_stop_the_brokers() {
     let rig = rig(&scheduled(&json!({ "url": "s3://vault", "secretName": "keys" })));
     rig.settle().await;

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use waybill_operator::api::{ConditionType, Reason};
 use waybill_operator::reconcile::reconcile_broker;
+use waybill_protocol::internal::logs::{LogRecord, OwnLog};
 
 use crate::brokers::{put, reported, rig, status};
 use crate::rig::{Rig, START_MS};
@@ -48,6 +49,21 @@ async fn an_interrupted_backup_is_finished_before_it_replaces_a_good_one() {
     finish(&rig, &json!({ "readyToUse": true }));
     rig.settle().await;
     assert_eq!(names(&rig), [both[1].as_str(), &both[3]]);
+}
+
+#[tokio::test]
+async fn the_volume_of_a_lost_log_replaces_no_snapshot_that_has_the_log() {
+    let rig = backed_up().await;
+    let good = names(&rig);
+    let lost = vec![LogRecord { id: "00000000000000a1".into(), ..LogRecord::default() }];
+    let log = OwnLog { lost, ..OwnLog::default() };
+    rig.pod_faults.lock().own_logs.insert("main-broker-1".into(), log);
+    rig.clock.set(START_MS + 7 * HOUR_MS);
+    rig.settle().await;
+    finish(&rig, &json!({ "readyToUse": true }));
+    rig.settle().await;
+    let now = names(&rig);
+    assert!(now.len() == 3 && good.iter().all(|name| now.contains(name)), "{now:?}");
 }
 
 #[tokio::test]

@@ -16,8 +16,7 @@ use crate::commands::store::version::LogVersion;
 use crate::failure::Failure;
 use crate::output::Format;
 
-const REMEDY: &str = "an intact backup. Delete the damaged files: backup create then copies them \
-                      again if the broker still has the data";
+const REMEDY: &str = "an intact backup. A new one copies a damaged part again if it still can";
 
 /// Options for checking a repository.
 #[derive(Debug, clap::Args)]

@@ -11,11 +11,12 @@ use waybill_store::{Creation, LogOutline, ObjectInfo, SegmentOutline};
 use super::expire::{self, expire};
 use super::history::{Expiry, Summary};
 use super::lock::Lock;
-use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
+use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy};
 use super::moment::{self, Moment};
 use super::progress::{ProgressPrinter, size};
 use super::repository::{Access, Repository};
 use super::source::{CopyError, Description, Source};
+use super::sources::Sources;
 use crate::broker::TlsOptions;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -79,9 +80,9 @@ impl Args {
         }
         let (signalled, mut lock) = (shutdown::signalled(), Lock::new(&repository));
         let work = async {
-            let sources = self.connect().await?;
+            let mut sources = self.connect().await?;
             lock.acquire(format).await?;
-            self.write(&repository, &sources, &mut lock, format).await
+            self.write(&repository, &mut sources, &mut lock, format).await
         };
         tokio::select! {
             result = work => {
@@ -102,39 +103,34 @@ impl Args {
         format: Format,
     ) -> Result<(), Failure> {
         let mut logs = Vec::new();
-        for source in self.connect().await? {
+        let sources = self.connect().await?;
+        for source in &sources.answering {
             logs.push(source.describe().await?);
         }
         self.choose_name(&manifest::names(repository).await?, SystemClock::new().wall_ms())?;
+        let planned = Summary::planned(logs, !sources.missing().is_empty());
         let Expiry { removed, diverged } =
-            expire::preview(repository, &Summary::planned(logs), keep.into()).await?;
+            expire::preview(repository, &planned, keep.into()).await?;
         let result = json!({ "dryRun": true, "removed": removed, "diverged": diverged });
         output::print(format, &result, |_| match removed.as_slice() {
             [] => "would remove no backup".to_owned(),
             names => format!("would remove these backups at most: {}", names.join(", ")),
-        })
+        })?;
+        sources.require_all("the backup")
     }
 
-    /// Finds an unusable broker before anything is copied.
-    async fn connect(&self) -> Result<Vec<Source>, Failure> {
-        let (mut sources, mut names) = (Vec::new(), BTreeSet::new());
-        for address in &self.broker {
-            let broker = self.tls.broker(address, PARTS_IN_FLIGHT * 2);
-            let source = Source { broker, retry_for: self.access.retry_for };
-            let name = source.describe().await?.broker;
-            if !names.insert(name.clone()) {
-                let failure = Failure::usage(format!("two addresses have a broker named {name}"));
-                return Err(failure.hint("--broker once for each broker"));
-            }
-            sources.push(source);
-        }
-        Ok(sources)
+    async fn connect(&self) -> Result<Sources, Failure> {
+        let source = |address: &String| Source {
+            broker: self.tls.broker(address, PARTS_IN_FLIGHT * 2),
+            retry_for: self.access.retry_for,
+        };
+        Sources::connect(self.broker.iter().map(source).collect()).await
     }
 
     async fn write(
         &self,
         repository: &Repository,
-        sources: &[Source],
+        sources: &mut Sources,
         lock: &mut Lock<'_>,
         format: Format,
     ) -> Result<(), Failure> {
@@ -142,24 +138,8 @@ impl Args {
         let existing = manifest::names(repository).await?;
         let name = self.choose_name(&existing, created_ms)?;
         let rank = next_rank(repository, &existing, lock).await?.filter(|it| *it > created_ms);
-        let stored = repository.sizes(PARTS).await?;
-        let progress = ProgressPrinter::new(format);
-        // Reading the repository takes time and may cost money, so only a removal is worth it.
-        let may_remove = self.keep.is_some_and(|keep| existing.len() >= keep.into());
-        let unverified =
-            if may_remove { stored.keys().cloned().collect() } else { BTreeSet::new() };
-        let mut copier = Copier {
-            repository,
-            lock,
-            stored,
-            unverified,
-            closed: BTreeMap::new(),
-            progress,
-            copied_bytes: 0,
-        };
-        let Copies { logs, problem } = copier.copy_logs(sources).await?;
-        let (copied, manifest) =
-            (copier.copied_bytes, Manifest { version: VERSION, name, created_ms, rank, logs });
+        let Copies { logs, problem, copied } = copy(repository, sources, lock, format).await?;
+        let manifest = Manifest::new(name, created_ms, rank, logs, sources.missing());
         let name = &manifest.name;
         publish(repository, &manifest, lock).await?;
         let Expiry { removed, diverged } = match self.keep {
@@ -176,7 +156,7 @@ impl Args {
         let (bytes, brokers) = (manifest.bytes(), manifest.brokers());
         let mut result = json!({
             "name": name, "brokers": brokers, "bytes": bytes, "copiedBytes": copied,
-            "removed": removed, "diverged": diverged,
+            "removed": removed, "diverged": diverged, "missing": manifest.missing,
         });
         if let Some(problem) = problem {
             result["oneMoment"] = json!(false);
@@ -194,7 +174,8 @@ impl Args {
                 format!("\nkept backup {old}: a broker has lost or replaced its log since then")
             });
             std::iter::once(first).chain(removed).chain(diverged).collect()
-        })
+        })?;
+        sources.require_all(&format!("backup {name}"))
     }
 
     fn choose_name(&self, existing: &[String], mut time_ms: i64) -> Result<String, Failure> {
@@ -205,6 +186,36 @@ impl Args {
                 (true, Some(_)) => return Err(exists(&name)),
                 (true, None) => time_ms += 1_000,
             }
+        }
+    }
+}
+
+/// Copies the logs, and begins again without a broker that goes down meanwhile.
+async fn copy(
+    repository: &Repository,
+    sources: &mut Sources,
+    lock: &mut Lock<'_>,
+    format: Format,
+) -> Result<Copies, Failure> {
+    let mut copied_bytes = 0;
+    loop {
+        let stored = repository.sizes(PARTS).await?;
+        let mut copier = Copier {
+            repository,
+            lock,
+            unverified: stored.keys().cloned().collect(),
+            stored,
+            closed: BTreeMap::new(),
+            progress: ProgressPrinter::new(format),
+            copied_bytes,
+        };
+        let failure = match copier.copy_logs(&sources.answering).await {
+            Ok(copies) => return Ok(copies),
+            Err(failure) => failure,
+        };
+        copied_bytes = copier.copied_bytes;
+        if sources.answering.len() == 1 || !sources.leave_out_silent().await? {
+            return Err(failure);
         }
     }
 }
@@ -267,6 +278,8 @@ struct Copies {
     logs: Vec<LogCopy>,
     /// Why they are not of one moment, if they are not.
     problem: Option<&'static str>,
+    /// The bytes that the repository lacked.
+    copied: u64,
 }
 
 /// Tells a segment from all others.
@@ -282,7 +295,7 @@ struct Copier<'a, 'r> {
     lock: &'a mut Lock<'r>,
     /// The sizes of the repository's parts, by name.
     stored: BTreeMap<String, u64>,
-    /// The parts that must be read before the backup may rely on them.
+    /// The parts of earlier backups, which may have rotted. They are read before their reuse.
     unverified: BTreeSet<String>,
     /// The segments that are copied and cannot grow. A further round need not read them again.
     closed: BTreeMap<SegmentName, SegmentCopy>,
@@ -318,7 +331,7 @@ impl Copier<'_, '_> {
                     Err(CopyError::Failed(failure)) => return Err(failure),
                 }
             }
-            return Ok(Copies { logs: copies, problem });
+            return Ok(Copies { logs: copies, problem, copied: self.copied_bytes });
         }
         Err(Failure::failed(format!(
             "the broker at {address} drops its log faster than it is copied"

@@ -14,6 +14,8 @@ pub(super) struct Summary {
     pub(super) name: String,
     rank: i64,
     logs: Vec<LogSummary>,
+    /// Whether it lacks a broker that did not answer.
+    is_partial: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -37,11 +39,12 @@ impl Summary {
             is_complete: is_complete(log),
         };
         let logs = manifest.logs.iter().map(summarise).collect();
-        Self { name: manifest.name.clone(), rank: manifest.rank(), logs }
+        let is_partial = !manifest.missing.is_empty();
+        Self { name: manifest.name.clone(), rank: manifest.rank(), logs, is_partial }
     }
 
     /// Summarises the backup that would be made of these logs now.
-    pub(super) fn planned(logs: Vec<Description>) -> Self {
+    pub(super) fn planned(logs: Vec<Description>, is_partial: bool) -> Self {
         let summarise = |Description { cluster, broker, log, .. }| LogSummary {
             owner: (cluster, broker),
             end: log.end,
@@ -50,7 +53,7 @@ impl Summary {
             is_complete: true,
         };
         let logs = logs.into_iter().map(summarise).collect();
-        Self { name: String::new(), rank: i64::MAX, logs }
+        Self { name: String::new(), rank: i64::MAX, logs, is_partial }
     }
 
     fn log_of(&self, other: &LogSummary) -> Option<&LogSummary> {
@@ -74,19 +77,43 @@ pub(super) struct Expiry {
     pub(super) diverged: Vec<String>,
 }
 
+/// Counts the newer backups that have all parts of a log.
+#[derive(Default)]
+struct Copies {
+    all: usize,
+    in_whole_backups: usize,
+}
+
+impl Copies {
+    fn add(&mut self, backup: &Summary, log: &LogSummary) {
+        self.all += usize::from(log.is_complete);
+        self.in_whole_backups += usize::from(log.is_complete && !backup.is_partial);
+    }
+
+    /// Only a whole backup has all logs at one moment, so partial ones replace just each other.
+    fn replacing(&self, backup: &Summary) -> usize {
+        if backup.is_partial { self.all } else { self.in_whole_backups }
+    }
+}
+
 /// Removes a backup only if each of its logs is in `keep` newer ones, and one is in `newest`.
 pub(super) fn plan_expiry(newest: &Summary, mut older: Vec<Summary>, keep: usize) -> Expiry {
     older.sort_by(|one, other| (one.rank, &one.name).cmp(&(other.rank, &other.name)));
-    // For each broker: the oldest copy so far of its latest log, and the complete copies of that.
-    let mut lines: BTreeMap<_, _> = newest.logs.iter().map(|it| (&it.owner, (it, 1))).collect();
+    // For each broker: the oldest copy so far of its latest log, and the copies of that.
+    let mut lines = BTreeMap::new();
+    for log in &newest.logs {
+        let copies = Copies { all: 1, in_whole_backups: usize::from(!newest.is_partial) };
+        lines.insert(&log.owner, (log, copies));
+    }
     let mut expiry = Expiry::default();
     for backup in older.iter().rev() {
         let (mut is_needed, mut has_diverged) = (false, false);
         for log in &backup.logs {
-            let (next, copies) = lines.entry(&log.owner).or_insert((log, 0));
+            let (next, copies) = lines.entry(&log.owner).or_insert((log, Copies::default()));
             if next.continues(log) {
-                is_needed |= *copies < keep;
-                (*next, *copies) = (log, *copies + usize::from(log.is_complete));
+                is_needed |= copies.replacing(backup) < keep;
+                copies.add(backup, log);
+                *next = log;
             } else {
                 has_diverged = true;
             }
@@ -145,7 +172,12 @@ mod tests {
             seeds: [(0, seed)].into(),
             is_complete: true,
         };
-        Summary { name: day.to_string(), rank: day, logs: logs.iter().map(log).collect() }
+        Summary {
+            name: day.to_string(),
+            rank: day,
+            logs: logs.iter().map(log).collect(),
+            is_partial: false,
+        }
     }
 
     /// Every schedule of five days, on each of which one or both brokers are backed up.

@@ -20,7 +20,9 @@ use crate::output::quote;
 pub(super) const PARTS: &str = "parts/";
 /// Stands for the newest backup.
 pub(super) const LATEST: &str = "latest";
-pub(super) const VERSION: u32 = 1;
+const WHOLE_VERSION: u32 = 1;
+/// A program that knows no `missing` must not take a partial backup for a whole one.
+const PARTIAL_VERSION: u32 = 2;
 pub(super) const BACKUPS: &str = "backups/";
 const EXTENSION: &str = ".manifest";
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -29,7 +31,7 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Manifest {
-    pub(super) version: u32,
+    version: u32,
     /// The file's name, which a user may have changed.
     #[serde(skip)]
     pub(super) name: String,
@@ -37,9 +39,12 @@ pub(super) struct Manifest {
     pub(super) created_ms: i64,
     /// Replaces that time in the order of backups, if an earlier backup has a later one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) rank: Option<i64>,
+    rank: Option<i64>,
     /// In the order of `--broker`.
     pub(super) logs: Vec<LogCopy>,
+    /// The addresses of the brokers that did not answer. With any, the backup is *partial*.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missing: Vec<String>,
 }
 
 /// One broker's log, up to the position `end`.
@@ -121,6 +126,25 @@ impl LogCopy {
 }
 
 impl Manifest {
+    pub(super) fn new(
+        name: String,
+        created_ms: i64,
+        rank: Option<i64>,
+        logs: Vec<LogCopy>,
+        missing: Vec<String>,
+    ) -> Self {
+        let version = if missing.is_empty() { WHOLE_VERSION } else { PARTIAL_VERSION };
+        Self { version, name, created_ms, rank, logs, missing }
+    }
+
+    /// Describes the brokers that the backup lacks, if it is partial.
+    pub(super) fn missing_brokers(&self) -> Option<String> {
+        if self.missing.is_empty() {
+            return None;
+        }
+        Some(format!("partial: it lacks {}", self.missing.join(", ")))
+    }
+
     /// Returns a number that grows with each backup of a repository, even if a clock was wrong.
     pub(super) fn rank(&self) -> i64 {
         self.rank.unwrap_or(self.created_ms)
@@ -152,7 +176,7 @@ impl Manifest {
         if checksum.trim_end() != part_checksum(json.as_bytes()) {
             return Err(DAMAGED);
         }
-        if serde_json::from_str::<Version>(json).map_err(|_| DAMAGED)?.version > VERSION {
+        if serde_json::from_str::<Version>(json).map_err(|_| DAMAGED)?.version > PARTIAL_VERSION {
             return Err("needs a newer version of waybill");
         }
         let is_valid = |log: &LogCopy| log.segments.iter().all(SegmentCopy::is_valid);
@@ -250,6 +274,6 @@ mod tests {
         {
             assert_eq!(decode(&json.replace(valid, invalid)), Err("is damaged"), "{invalid}");
         }
-        assert_eq!(decode(r#"{"version":2}"#), Err("needs a newer version of waybill"));
+        assert_eq!(decode(r#"{"version":3}"#), Err("needs a newer version of waybill"));
     }
 }

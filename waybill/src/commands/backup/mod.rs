@@ -5,7 +5,7 @@
 //! - `create`, `restore`, `expire`: the commands
 //! - `check`: for `waybill store check`
 //! - `history`: compares backups
-//! - `source`: reads a broker's log
+//! - `sources`, `source`: the brokers that answer, and the reading of a log
 //! - `manifest`, `lock`: the files of a repository
 //! - `repository`: a directory or a bucket
 
@@ -21,6 +21,7 @@ mod replaces;
 mod repository;
 mod restore;
 mod source;
+mod sources;
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,9 @@ Examples:
 
 The backup has everything that the brokers had confirmed when the command started: messages, topics,
 groups, positions, leases, delayed and half messages. Only data that the repository lacks is copied,
-so a repeated command continues an interrupted one. With access control, it needs a super user.")]
+so a repeated command continues an interrupted one. With access control, it needs a super user.
+
+If a broker does not answer, the command saves the others as a partial backup, and then fails.")]
     Create(create::Args),
     /// List backups, oldest first, and check that none lacks a file
     #[command(after_help = "Example:\n  waybill backup list --from /mnt/backups")]
@@ -140,13 +143,14 @@ async fn list(repository: &Repository) -> Result<Vec<Row>, Failure> {
 }
 
 fn row(manifest: &Manifest, stored: &BTreeMap<String, u64>) -> Row {
+    let missing_parts = manifest.logs.iter().find_map(|log| log.missing_parts(stored));
     Row {
         name: manifest.name.clone(),
         created_ms: Some(manifest.created_ms),
         rank: Some(manifest.rank()),
         bytes: Some(manifest.bytes()),
         brokers: manifest.brokers(),
-        problem: manifest.logs.iter().find_map(|log| log.missing_parts(stored)),
+        problem: missing_parts.or_else(|| manifest.missing_brokers()),
         emptier_than: Vec::new(),
     }
 }

@@ -12,14 +12,13 @@ use waybill_store::{Import, StoreError};
 use super::Origin;
 use super::create::PARTS_IN_FLIGHT;
 use super::history::{FullerBackup, Summary, fuller_backups};
-use super::manifest::{self, LogCopy, Manifest, PARTS, Part};
+use super::manifest::{self, LATEST, LogCopy, Manifest, PARTS, Part};
 use super::progress::{ProgressPrinter, size};
 use super::repository::{Repository, is_directory_name};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-const REPAIR: &str = "another backup. For later backups, delete that file if it exists: \
-                      backup create then copies it again if the broker still has the data";
+const REPAIR: &str = "another backup, or a new one, which copies that file again if it still can";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -53,19 +52,26 @@ impl Args {
         let repository = self.origin.open()?;
         let manifest = Manifest::find_with(&repository, &self.name, self.log.as_deref()).await?;
         let (name, directory) = (&manifest.name, self.store.display().to_string());
+        // The place of a log in a partial backup says nothing about its replica.
+        if self.log.is_none() {
+            check_whole(&manifest)?;
+        }
         let log = self.choose_log(&manifest)?;
-        let mut fuller = None;
+        let mut fuller = find_fuller(&repository, &manifest).await?;
+        // No replica begins on a backup that another must refuse.
+        fuller.retain(|fuller| self.log.as_ref().is_none_or(|broker| *broker == fuller.broker));
+        if self.name == LATEST
+            && let Some(fuller) = fuller.first()
+        {
+            let failure = Failure::failed(format!("the latest backup lacks data: {fuller}"));
+            let older = &fuller.name;
+            return Err(
+                failure.hint(format!("the name {older}, or {name} to do without that data"))
+            );
+        }
+        fuller.retain(|fuller| log.is_some_and(|log| log.broker == fuller.broker));
         if let Some(log) = log {
             check_complete(&repository, name, std::slice::from_ref(log)).await?;
-            fuller = find_fuller(&repository, &manifest, log).await?;
-            if let Some(fuller) = &fuller {
-                let (bytes, other) = (size(log.bytes()), &fuller.name);
-                let warning = format!(
-                    "warning: backup {name} has only {bytes}: {fuller}; to get those messages, \
-                     restore {other} into another directory"
-                );
-                output::progress(format, &warning);
-            }
             self.restore(&repository, name, log, format).await?;
         } else if self.store.read_dir().is_ok_and(|mut files| files.next().is_some()) {
             // It may have a log of another backup.
@@ -75,7 +81,7 @@ impl Args {
         let (broker, bytes) = (log.map(|log| &log.broker), log.map_or(0, LogCopy::bytes));
         let result = json!({
             "name": name, "broker": broker, "bytes": bytes, "directory": directory,
-            "emptierThan": Vec::from_iter(fuller),
+            "emptierThan": fuller,
         });
         output::print(format, &result, |_| match broker {
             Some(broker) => {
@@ -131,18 +137,24 @@ impl Args {
     }
 }
 
-/// Returns the older backup that a user may want instead. Unreadable ones are no choice.
+fn check_whole(manifest: &Manifest) -> Result<(), Failure> {
+    let Some(problem) = manifest.missing_brokers() else { return Ok(()) };
+    let brokers = manifest.brokers().join(", ");
+    Err(Failure::failed(format!("backup {} is {problem}", manifest.name)).hint(format!(
+        "a complete one from waybill backup list, or a restore with --log for each of {brokers}"
+    )))
+}
+
+/// Returns the older backups that a user may want instead. Unreadable ones are no choice.
 async fn find_fuller(
     repository: &Repository,
     manifest: &Manifest,
-    log: &LogCopy,
-) -> Result<Option<FullerBackup>, Failure> {
+) -> Result<Vec<FullerBackup>, Failure> {
     let mut all = Vec::new();
     for name in manifest::names(repository).await?.iter().filter(|it| **it != manifest.name) {
         all.extend(Manifest::read(repository, name).await.map(|it| Summary::of(&it, |_| true)));
     }
-    let fuller = fuller_backups(&Summary::of(manifest, |_| true), &all);
-    Ok(fuller.into_iter().find(|fuller| fuller.broker == log.broker))
+    Ok(fuller_backups(&Summary::of(manifest, |_| true), &all))
 }
 
 pub(super) async fn verify(
@@ -160,6 +172,7 @@ pub(super) async fn verify(
             progress.report(&log.broker, done, total);
         }
     }
+    check_whole(&manifest)?;
     let (brokers, bytes) = (manifest.brokers(), manifest.bytes());
     output::print(format, &json!({ "name": name, "brokers": brokers, "bytes": bytes }), |_| {
         format!("backup {name} of {} is intact: {}", brokers.join(", "), size(bytes))

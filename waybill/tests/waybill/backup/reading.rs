@@ -187,3 +187,19 @@ async fn an_old_backup_stays_while_its_replacement_is_damaged() {
     site.create(&address, &["--keep", "1"]).fails(1, &["cannot be removed", "is damaged"]);
     site.verify("good").ok();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_goes_down_during_a_backup_does_not_stop_the_others() {
+    let (site, main, other) = (Site::new(), broker("main", 2).await, broker("other", 1).await);
+    let mut is_down = false;
+    let address = relay(&other.broker, move |code, answer| {
+        is_down |= code == own::CHECK_SEGMENT;
+        let refusal = Command::response(response::SERVICE_NOT_AVAILABLE, "it is stopping");
+        std::future::ready(if is_down { refusal } else { answer })
+    })
+    .await;
+    let made = site.create_without_retries(&address, &["--broker", &main.address]);
+    made.fails(1, &[&format!("lacks {address}"), "it is stopping"]);
+    site.restore("latest", "data", &["--log", "main"]).ok();
+    assert_eq!(offsets(&site.path("data")), (0, 2));
+}

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::rig::{Site, broker, files, flip, offsets, send, small};
 use crate::support::broker::BrokerRig;
-use crate::support::process::{options, run, until};
+use crate::support::process::{options, reserve, run, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_share_closed_segments_and_expire_without_harming_others() {
@@ -116,17 +116,45 @@ async fn the_last_backups_of_a_lost_broker_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn list_and_restore_name_the_fuller_backup_before_an_emptied_broker() {
+async fn a_silent_broker_leaves_a_partial_backup_that_replaces_no_whole_one() {
+    let (site, main, other) = (Site::new(), broker("main", 1).await, broker("other", 1).await);
+    let port = reserve("127.0.0.1:0");
+    let silent = port.local_addr().unwrap().to_string();
+    let create = |name, second: &str| {
+        let words = ["--broker", second, "--name", name, "--keep", "1"];
+        site.create_without_retries(&main.address, &words)
+    };
+    // Only the rule for partial backups keeps this one, since it has no other log.
+    site.create(&main.address, &["--name", "whole"]).ok();
+    for name in ["first", "second"] {
+        send(&main.broker, 1).await;
+        create(name, &silent).fails(69, &[&format!("backup {name} lacks {silent}")]);
+        assert_eq!(site.list("name"), ["whole", name]);
+    }
+    assert_eq!(site.list("problem"), [Value::Null, json!(format!("partial: it lacks {silent}"))]);
+    site.verify("latest").fails(1, &["second is partial"]);
+    for options in [&[][..], &["--replica", "0/2"]] {
+        site.restore("latest", "data", options).fails(1, &["second is partial"]);
+    }
+    site.restore("latest", "data", &["--log", "main"]).ok();
+    assert_eq!(offsets(&site.path("data")), (0, 3));
+    create("again", &other.address).ok();
+    assert_eq!(site.list("name"), ["again"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn latest_is_refused_if_an_earlier_backup_has_the_log_of_an_emptied_broker() {
     let (site, good, emptied) = (Site::new(), broker("main", 3).await, broker("main", 0).await);
     site.create(&good.address, &["--name", "good"]).ok();
     site.create(&emptied.address, &["--name", "empty"]).ok();
     let fuller = site.list("emptierThan");
     assert_eq!((&fuller[0], &fuller[1][0]["name"]), (&json!([]), &json!("good")));
-    assert_eq!(site.restore("latest", "one", &[]).json()["emptierThan"], fuller[1]);
-    let [from, store] = ["repository", "two"].map(|it| site.path(it).display().to_string());
     let said = "main lost or replaced its log after backup good";
-    let restore = run(&["backup", "restore", "latest", "--from", &from, "--store", &store]);
-    assert!(restore.err.contains(said), "{}", restore.err);
+    for options in [&[][..], &["--log", "main"], &["--replica", "1/2"]] {
+        site.restore("latest", "data", options).fails(1, &[said]);
+    }
+    assert_eq!(site.restore("empty", "data", &[]).json()["emptierThan"], fuller[1]);
+    let from = site.path("repository").display().to_string();
     assert!(run(&["backup", "list", "--from", &from]).out.contains(said));
 }
 
@@ -310,15 +338,14 @@ async fn a_log_restored_from_an_earlier_backup_does_not_push_out_the_later_one()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_part_is_copied_again_before_an_old_backup_is_removed() {
+async fn a_damaged_part_is_copied_again_instead_of_reused() {
     let (site, main) = (Site::new(), broker("main", 25).await);
     site.create(&main.address, &["--name", "monday"]).ok();
     for part in files(&site.path("repository/parts")) {
         flip(&part, 500);
     }
     send(&main.broker, 12).await;
-    site.create(&main.address, &["--name", "tuesday", "--keep", "1"]).ok();
-    assert_eq!(site.list("name"), ["tuesday"]);
+    site.create(&main.address, &["--name", "tuesday"]).ok();
     site.restore("latest", "data", &[]).ok();
     assert_eq!(offsets(&site.path("data")), (0, 37));
 }

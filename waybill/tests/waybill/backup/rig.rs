@@ -94,6 +94,10 @@ impl Site {
         self.backup("create", "--to", &[&["--broker", broker, "--retry-for", "1m"], more].concat())
     }
 
+    pub(super) fn create_without_retries(&self, broker: &str, more: &[&str]) -> CommandResult {
+        self.backup("create", "--to", &[&["--broker", broker, "--retry-for", "0s"], more].concat())
+    }
+
     pub(super) fn restore(&self, name: &str, store: &str, more: &[&str]) -> CommandResult {
         let store = self.path(store);
         self.backup(
