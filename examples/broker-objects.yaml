@@ -9,8 +9,6 @@ spec:
   configuration:
     # Each job queue lives in one log (docs/homes.md).
     jobQueueHome: auto
-    # A broker that has lost its log waits for a restore, instead of serving empty (docs/storage.md).
-    refuseAfterLogLoss: true
   storage:
     objects:
       url: s3://waybill/shop

@@ -24,8 +24,6 @@ spec:
     timerMaxDelaySec: 604800
     # Each job queue lives at one broker, so a lost broker stops no other queue (docs/homes.md).
     jobQueueHome: auto
-    # A broker that has lost its log waits for a restore, instead of serving empty (docs/storage.md).
-    refuseAfterLogLoss: true
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}

@@ -110,7 +110,7 @@ impl Broker {
         let users = crate::users::load(core.state.store())?;
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
-            identity: Identity::load(&core, &config.broker_name)?,
+            identity: Identity::load(&core, &config)?,
             greetings: gate.connect().map_err(unusable)?,
             overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
             routes_writable: AtomicBool::new(true),

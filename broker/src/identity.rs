@@ -7,21 +7,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 use tracing::{error, info};
 use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::internal::logs::OwnLog;
 use waybill_store::{Admit, Batch, Commit, Keyspace, Store, StoreError};
 
-use crate::Broker;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::rows::logs::{self, LogsRow, Marks, MovesRow};
+use crate::{Broker, BrokerConfig};
 
 pub(crate) struct Identity {
     rows: Mutex<Rows>,
-    /// Whether the broker has asked its peers since its start, or has met one under this name.
-    has_asked: AtomicBool,
+    /// Set once the broker has asked its peers, or if it has none or has met one under this name.
+    asked: SetOnce<()>,
     /// Spares each request the lock.
     has_lost: AtomicBool,
     /// Whether a peer has last answered as a release up to 0.4.0 does.
@@ -45,7 +45,8 @@ fn read_row<T: Default + DeserializeOwned>(store: &Store, key: &[u8]) -> Result<
 }
 
 impl Identity {
-    pub(crate) fn load(core: &Core, name: &str) -> Result<Self, BrokerError> {
+    pub(crate) fn load(core: &Core, config: &BrokerConfig) -> Result<Self, BrokerError> {
+        let name = config.broker_name.as_str();
         let mut row: LogsRow = read_row(core.state.store(), logs::KEY)?;
         row.moves = read_row(core.state.store(), logs::MOVES_KEY)?;
         row.moves.own = Marks::opened(row.moves.own.latest, core.state.date());
@@ -63,8 +64,10 @@ impl Identity {
             name.clone_into(&mut row.broker);
             row.own.lost.clear();
         }
+        let has_peers = !config.cluster_brokers.is_empty() || !config.takeover_peers.is_empty();
+        let must_ask = has_peers && (row.peers.is_empty() || is_renamed);
         Ok(Self {
-            has_asked: AtomicBool::new(!row.peers.is_empty() && !is_renamed),
+            asked: if must_ask { SetOnce::new() } else { SetOnce::new_with(Some(())) },
             has_lost: AtomicBool::new(!row.own.lost.is_empty()),
             has_older_peer: AtomicBool::new(false),
             rows: Mutex::new(Rows { current: row, stored }),
@@ -98,7 +101,17 @@ impl Identity {
     }
 
     pub(crate) fn note_asked(&self) {
-        self.has_asked.store(true, Ordering::Relaxed);
+        let _asked_before = self.asked.set(());
+    }
+
+    /// Waits until the peers have had their chance to report a loss.
+    pub(crate) async fn asked(&self) {
+        self.asked.wait().await;
+    }
+
+    /// Returns whether the broker has lost its log, or cannot know that yet.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.has_lost() || !self.asked.initialized()
     }
 }
 
@@ -222,22 +235,15 @@ impl Broker {
         }
     }
 
-    /// Returns why `refuseAfterLogLoss` keeps the broker from serving, if it does.
+    /// Returns why the broker must not serve, if it must not.
     ///
     /// A gap is no such reason, since a restore is the remedy for a broker that refuses.
     pub(crate) fn reason_to_refuse(&self) -> Option<String> {
-        if !self.identity.has_lost() && self.identity.has_asked.load(Ordering::Relaxed) {
-            return None;
-        }
-        let config = self.effective_config();
-        if !config.refuse_after_log_loss {
+        if !self.identity.is_in_doubt() || !self.effective_config().refuse_after_log_loss {
             return None;
         }
         if self.identity.has_lost() {
             return self.loss();
-        }
-        if config.cluster_brokers.is_empty() && config.takeover_peers.is_empty() {
-            return None;
         }
         Some("the broker is asking its peers whether it had another log before".to_owned())
     }

@@ -5,7 +5,7 @@ kind: Broker
 metadata: {name: main}
 spec:
   replicas: 3
-  configuration: {jobQueueHome: auto, refuseAfterLogLoss: true}
+  configuration: {jobQueueHome: auto}
   storage:
     objects:
       url: postgres://log-rw/app?sslmode=verify-full

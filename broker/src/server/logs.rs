@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use waybill_protocol::internal::logs::{LogRecord, NOT_SERVING, OwnLog};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -20,8 +20,10 @@ use crate::Broker;
 use crate::error::BrokerError;
 use crate::rows::logs::{LogsRow, Marks, PeerMark};
 
-/// The wait for a peer. A new log with `refuseAfterLogLoss` may start this much later.
+/// The wait for a peer. A new log may start this much later.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for the first greetings, of which each peer may get two.
+const FIRST_ROUND_MAX: Duration = Duration::from_secs(5);
 /// The pause before a silent peer is asked again. It doubles up to [`REMINDER_INTERVAL`], since a
 /// peer that was down calls by itself.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -101,11 +103,14 @@ impl Greeting {
 }
 
 /// Returns the response of a broker that must not serve this request.
-pub(super) fn refusal(broker: &Broker, code: i32) -> Option<Command> {
-    let reason = broker.reason_to_refuse()?;
-    if ALWAYS_SERVED.contains(&code) {
+///
+/// A request to a new log waits for the peers' answers, so that a first start refuses no client.
+pub(super) async fn refusal(broker: &Broker, code: i32) -> Option<Command> {
+    if ALWAYS_SERVED.contains(&code) || broker.reason_to_refuse().is_none() {
         return None;
     }
+    let _late = timeout(FIRST_ROUND_MAX, broker.identity.asked()).await;
+    let reason = broker.reason_to_refuse()?;
     let mut answer = Command::response(response::SERVICE_NOT_AVAILABLE, reason);
     answer.ext.set(NOT_SERVING, "true");
     Some(answer)

@@ -111,7 +111,9 @@ impl Broker {
 /// Routes a request to its handler and returns the response.
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
     let code = canonical(command.code);
-    if let Some(answer) = logs::refusal(broker, code) {
+    if broker.identity.is_in_doubt()
+        && let Some(answer) = Box::pin(logs::refusal(broker, code)).await
+    {
         broker.metrics.request(code, answer.code);
         return answer.reply_to(command);
     }

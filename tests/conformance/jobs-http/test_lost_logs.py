@@ -52,15 +52,10 @@ def start_with_loss(broker: Caller) -> None:
     until("the loss is reported", lambda: broker.server.metric(LOST), ignoring=(OSError,))
 
 
-def refusing_peers(stack: contextlib.ExitStack, folder: Path) -> Peers:
-    """With this key, a new broker is ready only once it has met its peers."""
-    return Peers(stack, folder, refuseAfterLogLoss=True, **FIRST_USE)
-
-
 def test_a_broker_refuses_to_serve_until_its_backup_is_restored(
     stack: contextlib.ExitStack, folder: Path
 ) -> None:
-    cluster = refusing_peers(stack, folder)
+    cluster = Peers(stack, folder, **FIRST_USE)
     first, _, broker = cluster.brokers
     queue = JobQueue(cluster, "q")
     for name in NAMES:
@@ -92,14 +87,14 @@ def test_a_broker_refuses_to_serve_until_its_backup_is_restored(
 def test_a_loss_is_reported_until_it_is_accepted(
     stack: contextlib.ExitStack, folder: Path, way: str
 ) -> None:
-    cluster = refusing_peers(stack, folder)
+    cluster = Peers(stack, folder, **FIRST_USE)
     first, second, broker = cluster.brokers
     queue = JobQueue(cluster, "q")
     log_id = page(broker)["log"]["id"]
     erase(broker)
     configure(broker, "refuseAfterLogLoss", False)
     start_with_loss(broker)
-    assert is_ready(broker), "without the key, it serves"
+    assert is_ready(broker), "the key chooses the loss"
     cluster.admin("topic create flushed")
 
     # It needs no peer to remember the loss.
@@ -144,7 +139,7 @@ def swap(first: Caller, second: Caller) -> None:
 def test_swapped_volumes_are_no_loss_once_they_are_back(
     stack: contextlib.ExitStack, folder: Path
 ) -> None:
-    _, *pair = refusing_peers(stack, folder).brokers
+    _, *pair = Peers(stack, folder, **FIRST_USE).brokers
     logs = [page(broker)["log"] for broker in pair]
     swap(*pair)
     for broker in pair:
@@ -158,7 +153,7 @@ def test_swapped_volumes_are_no_loss_once_they_are_back(
 def test_a_refusing_broker_hands_over_no_job_of_a_wrong_volume(
     stack: contextlib.ExitStack, folder: Path
 ) -> None:
-    cluster = refusing_peers(stack, folder)
+    cluster = Peers(stack, folder, **FIRST_USE)
     home, other, _ = cluster.brokers
     create = ["queue", "create", "q", "--home", "broker-0", "--cluster", home.address]
     until("the brokers agree on the home", lambda: attempt(WAYBILL, *create).returncode == 0)
@@ -182,7 +177,7 @@ def test_an_accepted_loss_needs_the_id_of_a_log(folder: Path) -> None:
 
 
 def test_a_removed_broker_may_return_empty(stack: contextlib.ExitStack, folder: Path) -> None:
-    cluster = refusing_peers(stack, folder)
+    cluster = Peers(stack, folder, **FIRST_USE)
     *others, broker = cluster.brokers
     log_id = page(broker)["log"]["id"]
     erase(broker)
@@ -206,14 +201,14 @@ def test_a_single_broker_hears_of_its_loss_from_the_operators_file(cluster: Clus
     broker.server.start()
     assert not broker.server.metric(LOST)
     erase(broker)
-    broker.server.start()
-    assert page(broker)["log"]["lost"] == [{"id": log["id"]}]
+    start_with_loss(broker)
+    assert page(broker)["log"]["lost"] == [{"id": log["id"]}] and not is_ready(broker)
 
 
 def test_an_ephemeral_log_is_no_loss_although_the_peers_remember_it(
     stack: contextlib.ExitStack, folder: Path
 ) -> None:
-    broker = refusing_peers(stack, folder).brokers[1]
+    broker = Peers(stack, folder, **FIRST_USE).brokers[1]
     log_id = page(broker)["log"]["id"]
     (folder_of(broker) / "known-logs.json").write_text(json.dumps({"*ephemeral": {}}))
     erase(broker)

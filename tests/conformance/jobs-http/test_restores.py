@@ -19,7 +19,7 @@ COPIED = "copied the settings of a job queue"
 
 @pytest.fixture
 def homes(stack: contextlib.ExitStack, folder: Path) -> Homes:
-    return Homes(stack, folder, jobQueueHome="auto", refuseAfterLogLoss=True, **FIRST_USE)
+    return Homes(stack, folder, jobQueueHome="auto", **FIRST_USE)
 
 
 def lines(broker: Caller, *words: str) -> int:

@@ -34,7 +34,7 @@ PIPELINES = [f"pipeline-{number}" for number in range(12)]
 SMALL_LOG = {"mappedFileSizeCommitLog": 1 << 20, "maxMessageSize": 1 << 18, "logBytesMax": 8 << 20}
 FIRST_USE = {"autoCreateTopicEnable": True, "autoCreateSubscriptionGroup": True}
 # The other files of the machine must not shrink the log.
-SETTINGS = SMALL_LOG | FIRST_USE | {"diskMaxUsedSpaceRatio": 100, "refuseAfterLogLoss": True}
+SETTINGS = SMALL_LOG | FIRST_USE | {"diskMaxUsedSpaceRatio": 100}
 PADDING = "x" * 60_000
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(SECONDS + (BACKUPS + 2) * RESTORED_LIMIT_S)]

@@ -65,7 +65,7 @@ Example:
   waybill broker accept-loss 3f9a61c07be2d845 --cluster broker-0.brokers:10911
 
 The broker's log and `waybill top` name the id. The broker then stops reporting the loss, and
-serves again if refuseAfterLogLoss had stopped it.")]
+serves again.")]
     AcceptLoss {
         /// The id of the lost log
         id: String,

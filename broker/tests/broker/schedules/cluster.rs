@@ -92,6 +92,8 @@ impl Cluster {
             let mut config = BrokerConfig {
                 broker_name: name.into(),
                 cluster_brokers: "a:1;b:1;c:1".into(),
+                // These brokers run no periodic work, and so never ask each other about their logs.
+                refuse_after_log_loss: false,
                 ..crate::support::config(dir.path())
             };
             change(&mut config);

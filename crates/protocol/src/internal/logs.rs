@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub const KNOWN_LOGS_FILE: &str = "known-logs.json";
 /// Ext field of a broker's summary: a description of the loss of its log.
 pub const LOG_LOSS: &str = "logLoss";
-/// Ext field of a refusal for `refuseAfterLogLoss`. The request has had no effect.
+/// Ext field of the refusal of a broker that has lost its log. The request has had no effect.
 pub const NOT_SERVING: &str = "notServing";
 /// The predecessors that a record names, and the lost logs that a broker reports.
 const HISTORY_MAX: usize = 16;

@@ -143,6 +143,8 @@ async fn a_decision_waits_for_a_minute_or_until_the_broker_stops() {
         let (silent, clock) = (reserve("127.0.0.1:0"), Arc::new(ManualClock::new(1_000_000)));
         let front = BrokerRig::with_clock("127.0.0.1:0", clock.clone(), |config| {
             config.cluster_brokers = silent.local_addr().unwrap().to_string();
+            // The first poll must reach the decision, and not wait for the peer's word on the log.
+            config.refuse_after_log_loss = false;
         })
         .await;
         let peer = Peer::local();

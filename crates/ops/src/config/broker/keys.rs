@@ -99,9 +99,9 @@ keys! {
 
     /// Directory of the store. Only one process can use it at a time.
     store_path_root_dir: PathBuf = "storePathRootDir", "data".into(), PATH, "", Restart;
-    /// Serve no client while this broker has lost its log; see storage.md. Either way, the broker
-    /// reports the loss.
-    refuse_after_log_loss: bool = "refuseAfterLogLoss", false, Bool, "", Dynamic;
+    /// Serve no client while this broker has lost its log; see storage.md. With `false`, it serves
+    /// after any loss: its jobs are then unknown, and a repeated send runs one again.
+    refuse_after_log_loss: bool = "refuseAfterLogLoss", true, Bool, "", Dynamic;
     /// The ids of lost logs that nobody will restore, as for `waybill broker accept-loss`.
     accepted_log_losses: Vec<String> =
         "acceptedLogLosses", Vec::new(), Any("a list of ids of logs"), "", Dynamic;
