@@ -139,6 +139,8 @@ impl BrokerNode {
             max_message_size: if oversized { 128 << 10 } else { 4096 },
             // Keep the host's real disk usage from affecting the run.
             disk_max_used_space_ratio: 100,
+            // No run loses a log, and the wait for the peers would change what each seed does.
+            refuse_after_log_loss: false,
             ..BrokerConfig::default()
         };
         let adjust = |options: &mut Options| {

@@ -98,6 +98,8 @@ impl Cluster {
             cluster_brokers: addresses.join(";"),
             read_only_brokers: leaving.map(|log| log.name.clone()).collect(),
             disk_max_used_space_ratio: 100,
+            // No run loses a log, and the wait for the peers would change what each seed does.
+            refuse_after_log_loss: false,
             ..BrokerConfig::default()
         }
     }
