@@ -81,12 +81,14 @@ impl Args {
         let (broker, bytes) = (log.map(|log| &log.broker), log.map_or(0, LogCopy::bytes));
         let result = json!({
             "name": name, "broker": broker, "bytes": bytes, "directory": directory,
-            "emptierThan": fuller,
+            "emptierThan": fuller, "missing": manifest.missing,
         });
+        let partial = manifest.missing_brokers().map(|problem| format!(" ({problem})"));
+        let partial = partial.unwrap_or_default();
         output::print(format, &result, |_| match broker {
             Some(broker) => {
                 format!(
-                    "restored {broker} from backup {name} into {directory}: {}\n\
+                    "restored {broker} from backup {name}{partial} into {directory}: {}\n\
                      start it with brokerName {broker} to keep receipt handles valid",
                     size(bytes)
                 )

@@ -190,7 +190,9 @@ async fn an_old_backup_stays_while_its_replacement_is_damaged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_goes_down_during_a_backup_does_not_stop_the_others() {
-    let (site, main, other) = (Site::new(), broker("main", 2).await, broker("other", 1).await);
+    let site = Site::new();
+    let main = broker("main", 2).await;
+    let other = broker("other", 1).await;
     let mut is_down = false;
     let address = relay(&other.broker, move |code, answer| {
         is_down |= code == own::CHECK_SEGMENT;

@@ -117,7 +117,9 @@ async fn the_last_backups_of_a_lost_broker_stay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_broker_leaves_a_partial_backup_that_replaces_no_whole_one() {
-    let (site, main, other) = (Site::new(), broker("main", 1).await, broker("other", 1).await);
+    let site = Site::new();
+    let main = broker("main", 1).await;
+    let other = broker("other", 1).await;
     let port = reserve("127.0.0.1:0");
     let silent = port.local_addr().unwrap().to_string();
     let create = |name, second: &str| {
@@ -136,7 +138,8 @@ async fn a_silent_broker_leaves_a_partial_backup_that_replaces_no_whole_one() {
     for options in [&[][..], &["--replica", "0/2"]] {
         site.restore("latest", "data", options).fails(1, &["second is partial"]);
     }
-    site.restore("latest", "data", &["--log", "main"]).ok();
+    let restored = site.restore("latest", "data", &["--log", "main"]).json();
+    assert_eq!(restored["missing"], json!([silent]));
     assert_eq!(offsets(&site.path("data")), (0, 3));
     create("again", &other.address).ok();
     assert_eq!(site.list("name"), ["again"]);

@@ -340,6 +340,8 @@ async fn a_returning_broker_never_admits_a_user_that_was_deleted_meanwhile() {
     // The peer is reached only after the broker has begun to serve.
     let (relay_address, relay) = listen().await;
     config.cluster_brokers = relay_address;
+    // This log has never met a peer, so every user would wait for the peer's word on it.
+    config.refuse_after_log_loss = false;
     let (address, _running) = start(&config).await;
     let target = peer.address.clone();
     let relaying = async {
