@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use waybill_protocol::internal::jobs::HandleAnswer;
-use waybill_protocol::internal::joins::{JoinAction, JoinRequest};
+use waybill_protocol::internal::joins::{JoinAction, JoinRequest, Reading};
 use waybill_protocol::job::DeliveryToken;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, response};
@@ -18,6 +18,7 @@ impl MessageService {
         &self,
         DeliveryToken { group, topic, handle }: &DeliveryToken,
         action: JoinAction,
+        reading: Reading,
     ) -> Result<T, RejectedReport> {
         let plain = |error| RejectedReport { error, stop: None };
         let (Ok(queue_id), Ok(offset)) = (handle.queue_id.try_into(), handle.offset.try_into())
@@ -26,7 +27,7 @@ impl MessageService {
                 "it names no delivery".to_owned(),
             )));
         };
-        let body = JoinRequest { queue_id, offset, pop_time: handle.pop_time, action };
+        let body = JoinRequest { queue_id, offset, pop_time: handle.pop_time, action, reading };
         let mut request = Command::request(own::JOIN_CHILDREN).with_json(&body);
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);

@@ -1,15 +1,16 @@
 //! A join: stores the calls of a job's children with that job, sends them, and reads their ends.
 //!
 //! Children are sent from the record and never from the request. So a later run of the parent
-//! finishes what the first has begun, whatever it passes.
+//! finishes what the first has begun. It gets the ends only if it makes the same calls, which the
+//! broker checks, or if it asks for the stored calls with them.
 
 use std::time::Duration;
 
 use serde_json::Value;
 use tokio::time::Instant;
 use waybill_protocol::internal::joins::{
-    CheckpointJoin, JoinPart, JoinStage, JoinStep, JoinView, SendObstacle, check_name, child_id,
-    split_namespace,
+    CheckpointJoin, GivenCalls, JoinPart, JoinStage, JoinStep, JoinView, Reading, SendObstacle,
+    check_name, child_id, split_namespace,
 };
 use waybill_protocol::job::{DeliveryToken, TRACEPARENT};
 use waybill_protocol::names::in_namespace;
@@ -23,7 +24,7 @@ use super::leases::read_handle;
 use super::new_job::NewJob;
 use super::routes::decode;
 use super::send::check_timeout;
-use super::wire::{Join, JoinAnswer, JoinState, Message};
+use super::wire::{Job, JobMessage, Join, JoinAnswer, JoinState, Message};
 use crate::backend::BackendError;
 use crate::limits;
 use crate::messaging::{Caller, NewMessage, Problem};
@@ -51,8 +52,12 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
     let name = decode(call.target.id)?.into_owned();
     check_name(&name).map_err(Failure::invalid)?;
     let join = JoinCall { call, caller: call.holder(worker)?, token, name };
-    let mut view = join.step(JoinStep::Read { from: request.from.unwrap_or(0) }).await?;
+    let takes_order = request.calls.is_some();
+    let mut reading = join.reading(&request)?;
+    let mut view = join.read(request.from.unwrap_or(0), reading.clone()).await?;
+    let was_over = matches!(view.stage, JoinStage::Over { .. });
     if matches!(view.stage, JoinStage::Calls { .. }) && request.children.is_some() {
+        reading.given = None;
         view = join.store(view, request).await?;
     }
     let until = Instant::now() + SENDING_TIME;
@@ -74,11 +79,54 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
             return Err(problem.into());
         }
     }
-    // An earlier run or an older library has sent these, and they may have ended unheard.
-    if has_repeats {
-        view = join.step(JoinStep::Read { from: 0 }).await?;
+    // Only a read looks at the calls, and one of the other steps may have found the join ended.
+    let is_unread = !was_over && view.count > 0 && matches!(view.stage, JoinStage::Over { .. });
+    // An earlier run or an older library has sent the repeats, and they may have ended unheard.
+    if has_repeats || is_unread {
+        view = join.read(0, reading).await?;
     }
-    Ok(json(&join.describe(view, obstacle)?))
+    let answer = join.describe(view, obstacle)?;
+    Ok(json(&if takes_order { answer } else { in_callers_order(answer, &join.name)? }))
+}
+
+/// Adapts the answer for a caller that gives `children` in every run, and reads them by position.
+fn in_callers_order(mut answer: JoinAnswer, name: &str) -> Result<JoinAnswer, Failure> {
+    if answer.state == JoinState::Matching {
+        answer.state = JoinState::New;
+    }
+    let Some(order) = answer.order.take() else { return Ok(answer) };
+    // Each page in another order would have to read most of the join.
+    if answer.next.is_some() {
+        return Err(join_failure(format!(
+            "the children of join {name} are in another order than in an earlier run, and take \
+             several pages; give them as calls and follow the answer's order, then redrive the job"
+        )));
+    }
+    answer.children = answer.children.map(|children| JoinAnswer::arrange(children, &order));
+    Ok(answer)
+}
+
+/// Returns a stored call as the `message` of its child.
+fn message_of(call: Value) -> Option<JobMessage> {
+    let Message { body, body_base64, tag, properties, message_group, priority, .. } =
+        serde_json::from_value(call).ok()?;
+    let properties = properties.unwrap_or_default().into_iter().collect();
+    let rest = JobMessage::default();
+    Some(JobMessage { body, body_base64, tag, properties, message_group, priority, ..rest })
+}
+
+/// Checks one batch of children or calls. Returns the index of its first, and the number of all.
+fn place_of(request: &Join, batch: &[Message]) -> Result<(u32, u32), Failure> {
+    if batch.len() > limits::ACK_ENTRIES {
+        return Err(Problem::TooManyEntries.into());
+    }
+    let first = request.first.unwrap_or(0);
+    let end = first.saturating_add(batch.len() as u32);
+    let count = request.count.unwrap_or(end);
+    if end > count || (batch.is_empty() && count > 0) {
+        return Err(Failure::invalid("children must have 1 to count - first entries"));
+    }
+    Ok((first, count))
 }
 
 /// The result of sending some children.
@@ -103,30 +151,54 @@ fn obstacle_of(problem: &Problem) -> Option<SendObstacle> {
 
 impl JoinCall<'_> {
     async fn step(&self, step: JoinStep) -> Result<JoinView, Failure> {
-        Ok(self.call.core.step_join(&self.caller, &self.token, &self.name, step).await?)
+        self.step_with(step, Reading::default()).await
+    }
+
+    async fn read(&self, from: u32, reading: Reading) -> Result<JoinView, Failure> {
+        self.step_with(JoinStep::Read { from }, reading).await
+    }
+
+    async fn step_with(&self, step: JoinStep, reading: Reading) -> Result<JoinView, Failure> {
+        Ok(self.call.core.step_join(&self.caller, &self.token, &self.name, step, reading).await?)
+    }
+
+    /// Returns the job queue of a request's children.
+    fn queue(&self, request: &Join) -> Result<String, Failure> {
+        match &request.queue {
+            Some(queue) => self.call.queue(queue),
+            None => Ok(self.token.topic.clone()),
+        }
+    }
+
+    fn reading(&self, request: &Join) -> Result<Reading, Failure> {
+        let with_calls = request.with_calls == Some(true);
+        if request.calls.is_some() && (request.children.is_some() || with_calls) {
+            return Err(Failure::invalid("calls go without children and withCalls"));
+        }
+        // The request for the first page has compared the calls.
+        if with_calls || request.from.unwrap_or(0) > 0 {
+            return Ok(Reading { given: None, with_calls });
+        }
+        let Some(batch) = request.calls.as_ref().or(request.children.as_ref()) else {
+            return Ok(Reading::default());
+        };
+        let (first, count) = place_of(request, batch)?;
+        let calls = batch.iter().map(serde_json::to_value).collect::<Result<_, _>>();
+        let calls = calls.map_err(|_| Problem::Defect)?;
+        let given = GivenCalls { queue: self.queue(request)?, count, first, calls };
+        Ok(Reading { given: Some(given), with_calls })
     }
 
     /// Stores the children of a request in a join that has not begun.
-    async fn store(&self, mut view: JoinView, request: Join) -> Result<JoinView, Failure> {
+    async fn store(&self, mut view: JoinView, mut request: Join) -> Result<JoinView, Failure> {
         let JoinStage::Calls { id, properties, checkpoint, .. } = std::mem::take(&mut view.stage)
         else {
             return Err(Problem::Defect.into());
         };
-        let children = request.children.unwrap_or_default();
-        if children.len() > limits::ACK_ENTRIES {
-            return Err(Problem::TooManyEntries.into());
-        }
-        let first = request.first.unwrap_or(0);
-        let end = first.saturating_add(children.len() as u32);
-        let count = request.count.unwrap_or(end);
-        if end > count || (children.is_empty() && count > 0) {
-            return Err(Failure::invalid("children must have 1 to count - first entries"));
-        }
+        let children = request.children.take().unwrap_or_default();
+        let (first, count) = place_of(&request, &children)?;
         let own_queue = self.token.topic.as_str();
-        let queue = match &request.queue {
-            Some(queue) => self.call.queue(queue)?,
-            None => own_queue.to_owned(),
-        };
+        let queue = self.queue(&request)?;
         let earlier =
             CheckpointJoin::all_in(checkpoint.as_deref().unwrap_or_default()).remove(&self.name);
         if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.sent > 0)
@@ -134,9 +206,14 @@ impl JoinCall<'_> {
         {
             return self.adopt_without_calls(&view.prefix, earlier).await;
         }
+        if count == 0 && request.with_calls == Some(true) {
+            // No later run may make the calls again, and perhaps find some.
+            return self.step(JoinStep::Begin { queue, count, sent: 0 }).await;
+        }
         if count == 0 {
             return Ok(JoinView {
                 queue,
+                count,
                 stage: JoinStage::Over { children: Vec::new(), next: None },
                 ..view
             });
@@ -292,7 +369,7 @@ impl JoinCall<'_> {
         view: JoinView,
         obstacle: Option<SendObstacle>,
     ) -> Result<JoinAnswer, Failure> {
-        let JoinView { queue, count, ended, stage, obstacle: at_broker, .. } = view;
+        let JoinView { queue, count, ended, stage, obstacle: at_broker, order, calls, .. } = view;
         let obstacle = obstacle.or(at_broker);
         let shown = split_namespace(&queue).1;
         let mut answer =
@@ -307,15 +384,20 @@ impl JoinCall<'_> {
                 answer.obstacle = obstacle.map(|obstacle| obstacle.text);
                 JoinState::Waiting
             }
+            JoinStage::Matching { matched } => {
+                answer.stored = Some(matched);
+                JoinState::Matching
+            }
             JoinStage::Over { children, next } => {
                 let is_hidden = !self.call.core.shows_details(&self.caller, &queue);
+                let mut calls = calls.into_iter();
                 let children = children.into_iter().map(|child| {
-                    to_wire(
-                        if is_hidden { child.without_details() } else { child },
-                        shown,
-                        is_hidden,
-                    )
+                    let child = if is_hidden { child.without_details() } else { child };
+                    // The calls are the parent's own, so they are never hidden.
+                    let message = calls.next().and_then(message_of);
+                    Job { message, ..to_wire(child, shown, is_hidden) }
                 });
+                answer.order = Some(order).filter(|order| !order.is_empty());
                 answer.children = Some(children.collect());
                 answer.next = next;
                 JoinState::Ended

@@ -8,7 +8,7 @@ use std::slice;
 use serde::Deserialize;
 use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 use waybill_protocol::internal::joins::{
-    CheckpointJoin, Condition, JoinAction, JoinStep, JoinView, split_child_id,
+    CheckpointJoin, Condition, JoinAction, JoinStep, JoinView, Reading, split_child_id,
 };
 use waybill_protocol::job::{
     DeliveryToken, ERROR_BYTES_MAX, JobName, JobRecord, Report, shorten_error,
@@ -37,12 +37,13 @@ impl Messaging {
         token: &DeliveryToken,
         name: &str,
         step: JoinStep,
+        reading: Reading,
     ) -> Result<JoinView, Problem> {
         let _permit = caller.admit_lease_call()?;
         self.record_activity(caller)?;
         self.admit_reports(caller, Subscription { group: &token.group, topic: &token.topic })?;
         let action = JoinAction::Step(name.to_owned(), step);
-        let view: JoinView = match self.messages.join(token, action).await {
+        let view: JoinView = match self.messages.join(token, action, reading).await {
             Ok(view) => view,
             Err(RejectedReport { error, stop: Some(reason) }) => {
                 return Err(Problem::Stopped(error, reason));
@@ -74,7 +75,8 @@ impl Messaging {
             return Err(Problem::InvisibleTooLong(DELAY_MAX_MS));
         }
         report.error = report.error.map(|error| shorten_error(&error, ERROR_BYTES_MAX));
-        let answer = self.messages.join(&token, JoinAction::Wait(until, Box::new(report))).await;
+        let action = JoinAction::Wait(until, Box::new(report));
+        let answer = self.messages.join(&token, action, Reading::default()).await;
         let holder = Holder { client: &caller.client_id, group: &group, topic: &topic };
         self.follow_report(holder, token, outcome, answer, &mut Vec::new()).await
     }

@@ -106,7 +106,7 @@ def test_settings(cluster: Cluster) -> None:
     sidecar, (broker,) = cluster.sidecar, cluster.brokers
     assert sidecar.call("queues/q", status=404)["error"]["code"] == "QUEUE_NOT_FOUND"
     made = put(sidecar, "q", retries=5, rateLimit=None)
-    expected = {"name": "q", "created": True, "paused": False, "apiLevel": 1, "settings": DEFAULTS}
+    expected = {"name": "q", "created": True, "paused": False, "apiLevel": 2, "settings": DEFAULTS}
     assert made == expected
     wanted = {
         "retries": 0, "retryDelayMs": 0, "maxRetryDelayMs": 1500, "jobTimeoutMs": 6e4,

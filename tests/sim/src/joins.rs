@@ -218,8 +218,8 @@ impl Run {
         for name in JOINS {
             let prefix = format!("{}/{name}", job.message_id);
             let delay_ms = if job.message_id == CANCELLED { Some(3_600_000) } else { None };
-            // Each run passes another number of children.
-            let count = self.sim.rng().within(1..=5) as usize;
+            // Each join has its own number of children, which is the same in every run.
+            let count = 1 + prefix.bytes().map(usize::from).sum::<usize>() % 5;
             let body = json!({"queue": CHILDREN, "children": vec![json!({"body": "-", "delayMs": delay_ms}); count]});
             let path = format!("leases/{}/joins/{name}", job.receipt_handle);
             let answer: JoinAnswer =

@@ -89,7 +89,8 @@ Example:
     Dismiss(message::DismissJobsArgs),
     /// Inside a job: send children, wait for them without a worker, and print their results
     #[command(after_help = "\
-Each line of standard input is the body of one child. They are sent once, whatever later runs pass.
+Each line of standard input is the body of one child. They are sent once. A later run must pass the
+same lines, in any order, unless it has --with-calls.
 
 While a child is unfinished, the command snoozes the job and exits with 75. The job should exit
 next, and runs again from its top when all children have ended. The command then prints their

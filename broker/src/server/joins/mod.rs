@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 use waybill_protocol::internal::jobs::HandleAnswer;
-use waybill_protocol::internal::joins::{Condition, JoinAction, JoinRequest, JoinStep};
+use waybill_protocol::internal::joins::{Condition, JoinAction, JoinRequest, JoinStep, Reading};
 use waybill_protocol::job::{JobOutcome, Progress, Report};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
@@ -32,13 +32,13 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const IN_DOUBT: &str = "inDoubt";
 
 pub(super) async fn join(broker: &Broker, command: &Command) -> HandlerResult {
-    let JoinRequest { queue_id, offset, pop_time, action } = command.json()?;
+    let JoinRequest { queue_id, offset, pop_time, action, reading } = command.json()?;
     let delivery = DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time };
     broker.record_work(command, std::iter::once((delivery, SignOfWork::Report)));
     match action {
         JoinAction::Wait(until, report) => wait(broker, command, delivery, until, *report).await,
         JoinAction::Step(name, step) => {
-            let answer = take_step(broker, command, delivery, &name, step).await;
+            let answer = take_step(broker, command, delivery, &name, (step, reading)).await;
             if let Err(BrokerError::StaleHandle(_)) = answer {
                 // The verdict on an empty report says why the delivery has ended.
                 let report = WorkerReport::new(delivery, Report::default());
@@ -57,7 +57,7 @@ async fn take_step(
     command: &Command,
     delivery: DeliveryRef,
     name: &str,
-    step: JoinStep,
+    (step, reading): (JoinStep, Reading),
 ) -> HandlerResult {
     let core = broker.core();
     let parent = core.manage.parent_delivery(names(command)?, delivery).await?;
@@ -70,15 +70,18 @@ async fn take_step(
     if let Some(key) = &key {
         claim::advance(broker, &core, key).await?;
     }
+    let is_first_batch = reading.given.as_ref().is_none_or(|given| given.first == 0);
     // A failed child may have been redriven, which sends no hint.
-    if let (Some(key), Some(0)) = (key, from) {
+    if let (Some(key), Some(0)) = (key, from)
+        && is_first_batch
+    {
         let keys = [key];
-        let reading = survey::read_joins(broker, &core, &keys, survey::Absence::IsLoss);
-        if timeout(PATIENCE, reading).await.is_err() {
+        let survey = survey::read_joins(broker, &core, &keys, survey::Absence::IsLoss);
+        if timeout(PATIENCE, survey).await.is_err() {
             keys.iter().for_each(|key| core.manage.doubt_join(key));
         }
     }
-    Ok(ok_json(&core.manage.view_join(&parent, name, from.unwrap_or(0)).await?))
+    Ok(ok_json(&core.manage.read_join(&parent, name, from.unwrap_or(0), reading).await?))
 }
 
 async fn wait(

@@ -69,6 +69,32 @@ pub struct JoinRequest {
     pub pop_time: i64,
     /// What is asked for.
     pub action: JoinAction,
+    /// What the view of an ended join says about its calls.
+    #[serde(default)]
+    pub reading: Reading,
+}
+
+/// How a run of the parent tells which child belongs to which call.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Reading {
+    /// It gives its own calls, and gets the children only if the stored calls are the same.
+    pub given: Option<GivenCalls>,
+    /// It gets the stored call of each child.
+    pub with_calls: bool,
+}
+
+/// One batch of the calls that a run makes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct GivenCalls {
+    /// The job queue of all calls.
+    pub queue: String,
+    /// Their number.
+    pub count: u32,
+    /// The index of the first in this batch.
+    pub first: u32,
+    /// The batch, as bodies of HTTP sends.
+    pub calls: Vec<Value>,
 }
 
 /// What a delivery asks for.
@@ -142,6 +168,12 @@ pub struct JoinView {
     pub obstacle: Option<SendObstacle>,
     /// What is to be done next.
     pub stage: JoinStage,
+    /// The index of each given call's child. It is empty if the calls are in the stored order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub order: Vec<u32>,
+    /// On request, the call of each child on the page.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<Value>,
 }
 
 /// What a join needs next.
@@ -156,6 +188,8 @@ pub enum JoinStage {
     /// The ends of its children.
     #[default]
     Ends,
+    /// The run's own calls from the index `matched`. All children have ended.
+    Matching { matched: u32 },
     /// Nothing. These are its children, and `next` is the index of the following page.
     Over { children: Vec<JobRecord>, next: Option<u32> },
     /// It cannot end, for this reason.

@@ -14,6 +14,7 @@ pub mod members;
 pub mod next_jobs;
 pub mod output;
 pub mod pools;
+pub mod raw_json;
 pub mod repeats;
 pub mod schedules;
 pub mod sessions;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde::de::{DeserializeOwned, Error as _};
 use serde_json::{Error, Map, Result, Value, from_value};
+use waybill_protocol::internal::raw_json::parts;
 
 use super::{
     Ack, Entries, Extend, Join, Message, Messages, Nack, Outcomes, Progress, ScheduleSettings,
@@ -75,14 +76,17 @@ impl Lenient for Join {
     fn read(json: &str) -> Result<Self> {
         let mut fields = Map::new();
         let mut children = None;
+        let mut calls = None;
         for (name, value) in members(json)? {
             if name == "children" && value.starts_with('[') {
                 children = Some(items(value, "children")?);
+            } else if name == "calls" && value.starts_with('[') {
+                calls = Some(items(value, "calls")?);
             } else {
                 fields.insert(name, serde_json::from_str(value)?);
             }
         }
-        Ok(Self { children, ..from_value(fields.into())? })
+        Ok(Self { children, calls, ..from_value(fields.into())? })
     }
 }
 
@@ -198,25 +202,6 @@ fn progress(json: &str) -> Progress {
     let is_usual = members.iter().all(|(name, _)| name == "fraction" || name == "text");
     let text = if is_usual { field("text") } else { Some(json.to_owned()) };
     Progress::of_words(&field("fraction").unwrap_or_default(), text)
-}
-
-/// Splits a valid array into its items, or an object into names and values in turn.
-///
-/// They stay as they were written, since a parser would round long numbers and respell `1.10`.
-fn parts(json: &str) -> Vec<&str> {
-    let (mut parts, mut rest) = (Vec::new(), json.get(1..).unwrap_or_default());
-    loop {
-        rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == ',' || c == ':');
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        let is_value = matches!(values.next(), Some(Ok(_)));
-        match rest.split_at_checked(values.byte_offset()).filter(|_| is_value) {
-            Some((part, after)) => {
-                parts.push(part);
-                rest = after;
-            }
-            None => return parts,
-        }
-    }
 }
 
 /// Returns the content of a JSON string, or any other value as it was written.

@@ -14,7 +14,7 @@ use waybill_protocol::remoting::SubscriptionGroupConfig;
 use super::{JobCounts, UnavailableBroker};
 
 /// Rises with each release whose libraries need more of the server. Up to 0.4.0 there is none.
-pub const API_LEVEL: u32 = 1;
+pub const API_LEVEL: u32 = 2;
 
 /// The settings of a job queue.
 #[derive(Debug, Default, Serialize)]

@@ -28,6 +28,9 @@ pub(crate) struct JoinArgs {
     /// The tag of the children
     #[arg(long)]
     tag: Option<String>,
+    /// Use the lines of the first run, and print each before its result, with a tab between
+    #[arg(long)]
+    with_calls: bool,
     #[command(flatten)]
     endpoint: Endpoint,
 }
@@ -38,19 +41,24 @@ impl JoinArgs {
         check_name(&self.name).map_err(Failure::usage)?;
         // Read in any case, so that the command before the pipe does not fail.
         let children = self.read_children()?;
-        let mut answer = self.call(&token, &Join::default()).await?;
+        let mut answer = self.call(&token, &self.question(&children, 0)).await?;
         let mut first = 0;
         while answer.state == JoinState::New {
             answer = self.call(&token, &self.request(&children, first)).await?;
             first = answer.stored.unwrap_or(0);
         }
-        while answer.state == JoinState::Sending {
-            answer = self.call(&token, &Join::default()).await?;
+        while matches!(answer.state, JoinState::Sending | JoinState::Matching) {
+            let question = self.question(&children, answer.stored.unwrap_or(0));
+            answer = self.call(&token, &question).await?;
         }
+        let order = answer.order.take();
         let mut ends = answer.children.take().unwrap_or_default();
         while let Some(from) = answer.next {
-            answer = self.call(&token, &Join { from: Some(from), ..Join::default() }).await?;
+            answer = self.call(&token, &Join { from: Some(from), ..self.reading() }).await?;
             ends.extend(answer.children.take().unwrap_or_default());
+        }
+        if let Some(order) = order {
+            ends = JoinAnswer::arrange(ends, &order);
         }
         if answer.state == JoinState::Ended {
             return print(format, &ends);
@@ -96,8 +104,21 @@ impl JoinArgs {
             children: Some(part.cloned().collect()),
             count: Some(u32::try_from(children.len()).unwrap_or(u32::MAX)),
             first: Some(first),
-            from: None,
+            ..self.reading()
         }
+    }
+
+    /// Returns a request that begins no join, and gives no result to another line than its own.
+    fn question(&self, children: &[Message], first: u32) -> Join {
+        if self.with_calls {
+            return self.reading();
+        }
+        let request = self.request(children, first);
+        Join { calls: request.children, children: None, ..request }
+    }
+
+    fn reading(&self) -> Join {
+        Join { with_calls: Some(self.with_calls), ..Join::default() }
     }
 
     async fn call(&self, token: &str, request: &Join) -> Result<JoinAnswer, Failure> {
@@ -134,6 +155,10 @@ fn print(format: Format, children: &[Job]) -> Result<(), Failure> {
         let result = BASE64_STANDARD.decode(child.result_base64.as_deref().unwrap_or_default());
         let result =
             result.map_err(|error| Failure::failed(format!("cannot read {id}: {error}")))?;
+        if let Some(line) = child.message.as_ref().and_then(|message| message.body.as_ref()) {
+            results.extend_from_slice(line.as_bytes());
+            results.push(b'\t');
+        }
         results.extend_from_slice(result.strip_suffix(b"\n").unwrap_or(&result));
         results.push(b'\n');
     }

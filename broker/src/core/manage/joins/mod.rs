@@ -2,6 +2,7 @@
 //!
 //! - `steps`: the requests of a parent's worker
 //! - `parts`: stores and reads calls and ends
+//! - `calls`: gives each call of a later run its own child
 //! - `claims`: finds ids for the children that no other job has
 //! - `children`: which children to look at, and what follows from their states
 //! - `parents`: wakes them, cancels their children, and forgets them
@@ -9,10 +10,11 @@
 //! # Rules
 //! - All calls of a join are stored before its first child is sent. From then on, it is fixed.
 //! - The ids of its children are claimed, durably, before the first is sent.
-//! - A child's end is copied at once, and kept until the parent has succeeded or is cancelled, or
-//!   its dead letter is gone.
+//! - A child's end is copied at once. Calls and ends are kept until the parent has succeeded or is
+//!   cancelled, or its dead letter is gone.
 //! - Condition and lease meet under the ledger's lock, after each change of either.
 
+mod calls;
 mod children;
 mod claims;
 mod parents;

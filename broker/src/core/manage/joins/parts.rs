@@ -8,7 +8,7 @@ use waybill_store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 use crate::core::append::send::{encode, own_message};
 use crate::core::manage::Manager;
-use crate::core::state::joins::{Join, JoinKey, JoinTable, kind_of};
+use crate::core::state::joins::{JoinKey, JoinTable, kind_of};
 use crate::error::BrokerError;
 use crate::rows::join::{self, JOIN_TOPIC, PartRow};
 
@@ -99,10 +99,6 @@ impl Manager {
                 table.save_join(key, &mut batch);
                 return Ok(Some(self.state.store.submit(batch)));
             }
-        }
-        // Only a lost child is ever sent again, but a failed one can be redriven and then be lost.
-        if last.is_some() && table.joins.get(key).is_some_and(Join::have_all_succeeded) {
-            self.state.store.clean_up(Keyspace::Meta, table.remove_calls(key));
         }
         Ok(last)
     }

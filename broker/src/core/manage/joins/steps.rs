@@ -23,7 +23,7 @@ use crate::error::BrokerError;
 use crate::rows::join::{EndKind, JoinRow, ParentRow, Wait};
 
 /// The size and the number of children at which a page of an ended join is full.
-const PAGE_BYTES: u64 = 2 << 20;
+pub(super) const PAGE_BYTES: u64 = 2 << 20;
 const PAGE_CHILDREN: usize = 1_024;
 
 /// A delivery of a job that has joins, or is about to.
@@ -35,6 +35,10 @@ pub(crate) struct ParentDelivery {
 }
 
 impl ParentDelivery {
+    pub(super) fn pop_time_ms(&self) -> i64 {
+        self.delivery.pop_time_ms
+    }
+
     fn job(&self) -> Job {
         (self.delivery.queue, self.delivery.offset)
     }
@@ -92,7 +96,7 @@ impl Manager {
     /// Locks the table for a delivery that still has its job. Also returns the job's number there.
     ///
     /// A cancel takes the same two locks, so it sees every join that was begun before it.
-    fn lock_parent(
+    pub(super) fn lock_parent(
         &self,
         parent: &ParentDelivery,
     ) -> Result<(MutexGuard<'_, JoinTable>, Option<u64>), BrokerError> {
@@ -142,8 +146,9 @@ impl Manager {
                 let prefix = prefix_of(&parent.id, name);
                 // A library of 0.4.0 notes a join before it sends children under the plain ids.
                 let checkpoint = self.checkpoint_of(parent)?.unwrap_or_default();
-                let is_unclaimed =
-                    sent == 0 && !CheckpointJoin::all_in(&checkpoint).contains_key(name);
+                let is_unclaimed = count > 0
+                    && sent == 0
+                    && !CheckpointJoin::all_in(&checkpoint).contains_key(name);
                 let row =
                     JoinRow { queue, prefix, count, sent, is_unclaimed, ..JoinRow::default() };
                 let replaces = key.as_ref().is_some_and(|key| table.joins.contains_key(key));
@@ -193,7 +198,7 @@ impl Manager {
         name: &str,
         row: JoinRow,
     ) -> Result<JoinKey, BrokerError> {
-        if !(1..=CHILDREN_MAX).contains(&row.count) || row.sent > row.count {
+        if row.count > CHILDREN_MAX || row.sent > row.count {
             return Err(invalid(format!(
                 "a join has up to {CHILDREN_MAX} children; nest joins for more"
             )));
@@ -221,7 +226,7 @@ impl Manager {
     }
 
     /// Returns what a join needs next. An ended one lists its children from the index `from`.
-    pub(crate) async fn view_join(
+    pub(super) async fn view_join(
         &self,
         parent: &ParentDelivery,
         name: &str,
@@ -426,6 +431,6 @@ fn next_calls(open: &Join, name: &str) -> Contents {
     Contents::Calls { offset: part.offset, due, once: !is_resending }
 }
 
-fn no_calls(name: &str) -> String {
+pub(super) fn no_calls(name: &str) -> String {
     format!("the calls of join {name} are no longer stored; send this job again under a new id")
 }

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
+use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
+use tokio::sync::Mutex;
 use waybill_protocol::internal::joins::SendObstacle;
 use waybill_protocol::job::{JobRecord, JobState};
 
+use super::matching::Matching;
 use crate::rows::join::{EndKind, JoinRow, PartRow};
 
 /// A longer prefix is replaced by a hash, so that ids do not grow with each generation.
@@ -63,6 +66,8 @@ pub(in crate::core) struct Join {
     pub(in crate::core) is_partly_read: bool,
     /// While its ids are unclaimed: the number of those, from the first, that no job has.
     pub(in crate::core) free_ids: u32,
+    /// While a delivery gives its calls in several requests: its pop time, and the calls so far.
+    pub(in crate::core) matching: Option<(i64, Arc<Mutex<Matching>>)>,
 }
 
 #[derive(Debug, Clone)]

@@ -1,6 +1,7 @@
 //! The jobs that wait for their children: their joins, and the hints that a child has ended.
 //!
 //! - `join`: one join; pure
+//! - `matching`: the child of each call of a later run; pure
 //! - `table`: all parents of this broker, and the work that is due for them
 //! - `copies`: which results of children the other brokers may still need; pure
 //! - `lifetime`: loads the table, and follows a parent's end
@@ -10,6 +11,7 @@
 mod copies;
 mod join;
 mod lifetime;
+mod matching;
 mod table;
 
 use std::collections::BTreeMap;
@@ -23,6 +25,7 @@ use self::copies::Copies;
 pub(crate) use self::copies::{COPY_MS, PeerAnswers};
 pub(crate) use self::join::kind_of;
 pub(in crate::core) use self::join::{Join, other_prefix_of, prefix_of};
+pub(in crate::core) use self::matching::Matching;
 pub(crate) use self::table::JoinKey;
 pub(in crate::core) use self::table::{CancelPass, JoinTable};
 

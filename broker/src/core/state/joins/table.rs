@@ -251,16 +251,6 @@ impl JoinTable {
         self.count_bytes(key.0, |bytes| bytes + u64::from(part.bytes));
     }
 
-    /// Removes the parts with calls, and returns the keys of their rows.
-    pub(in crate::core) fn remove_calls(&mut self, key: &JoinKey) -> Vec<Vec<u8>> {
-        let Some(shrunk) = self.joins.get_mut(key) else { return Vec::new() };
-        let calls = Vec::from_iter(shrunk.parts.extract_if(.., |part| !part.calls.is_empty()));
-        let freed: u64 = calls.iter().map(|part| u64::from(part.bytes)).sum();
-        shrunk.bytes -= freed;
-        self.count_bytes(key.0, |bytes| bytes.saturating_sub(freed));
-        calls.iter().map(|part| join::part_key(key.0, &key.1, part.offset)).collect()
-    }
-
     fn count_bytes(&mut self, number: u64, change: impl FnOnce(u64) -> u64) {
         let Some(topic) = self.parents.get(&number).map(|parent| parent.row.topic) else { return };
         let bytes = change(self.bytes.remove(&topic).unwrap_or(0));

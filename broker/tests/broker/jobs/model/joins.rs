@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::job_queue::{Definition, QueueRequest, Settings};
 use waybill_protocol::internal::joins::{
-    Condition, JoinAction, JoinPart, JoinRequest, JoinStage, JoinStep, JoinView, PARENT,
+    Condition, JoinAction, JoinPart, JoinRequest, JoinStage, JoinStep, JoinView, PARENT, Reading,
 };
 use waybill_protocol::remoting::SelectedJobs;
 use waybill_store::Keyspace;
@@ -72,6 +72,7 @@ async fn act(rig: &Rig, got: &Got, action: JoinAction) -> Command {
 pub(crate) fn join_request(got: &Got, action: JoinAction) -> Command {
     let handle = &got.handle;
     let request = JoinRequest {
+        reading: Reading::default(),
         queue_id: handle.queue_id.cast_unsigned(),
         offset: handle.offset.cast_unsigned(),
         pop_time: handle.pop_time,
