@@ -1,14 +1,12 @@
 package waybill
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"runtime/debug"
 )
-
-// The most joins that one snooze can name.
-const awaitedMax = 256
 
 // execute runs the job's function inside its hooks. It returns the result as JSON, or an error.
 func (j *Job) execute(ctx context.Context) (result []byte, err error) {
@@ -34,7 +32,8 @@ func (j *Job) execute(ctx context.Context) (result []byte, err error) {
 		}
 		defer catchPanic(&err)
 		result, err = run(ctx, j)
-		return err
+		// A hook that holds a transaction must see the wait that the function has dropped.
+		return cmp.Or(j.metWait(), err)
 	})
 	return result, err
 }
@@ -59,14 +58,14 @@ func (j *Job) conclude(result []byte, err error) outcome {
 	defer j.mu.Unlock()
 	j.hasEnded = true
 	switch {
-	case err == nil && len(j.awaited) == 0:
+	case err == nil && !j.waits.isMet:
 		// Also after a stop: the server decides whether a late success counts.
 		return outcome{"ack", report{Result: string(result)}}
 	case j.stopReason != "":
 		return outcomeOfStop(j.stopReason)
-	case len(j.awaited) > 0:
+	case j.waits.isMet:
 		// A function that drops the error of Gather must not succeed without its children.
-		names := j.awaited[:min(len(j.awaited), awaitedMax)]
+		names := j.waits.unfinished[:min(len(j.waits.unfinished), awaitedMax)]
 		return nack(report{Count: new(false), Until: &until{names}})
 	}
 	return outcomeOfError(err)

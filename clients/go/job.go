@@ -44,8 +44,7 @@ type Job struct {
 	progress    *progress // the newest that is not yet sent
 	isReporting bool
 	hasEnded    bool
-	joins       map[string]digest // of the calls of each join in this attempt
-	awaited     []string          // the joins that have unfinished children
+	waits       waits
 }
 
 type jobKey struct{}
@@ -103,6 +102,9 @@ func (j *Job) Checkpoint(target any) error {
 // Save stores a durable checkpoint of up to 8 KiB of JSON, through any outage. It then returns a
 // [StopReason] if the job must stop. It takes no context, since a stopped job may still save.
 func (j *Job) Save(value any) error {
+	if err := j.metWait(); err != nil {
+		return err
+	}
 	encoded, err := encodeExact(value)
 	if err != nil {
 		return fmt.Errorf("waybill: the checkpoint cannot be stored: %w", err)

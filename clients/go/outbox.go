@@ -32,6 +32,9 @@ var (
 func (f *Function[Args, Result]) SendTx(
 	ctx context.Context, tx *sql.Tx, args Args,
 ) (*Run[Result], error) {
+	if err := runningJob(ctx).metWait(); err != nil {
+		return nil, err
+	}
 	call := f.Call(args)
 	run := &Run[Result]{queue: f.queue, sentAt: time.Now(), function: f.template.Tag}
 	err := call.surround(ctx, func(ctx context.Context, job message) (err error) {

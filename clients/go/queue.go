@@ -15,7 +15,7 @@ import (
 
 const (
 	// The least apiLevel of a server that has all the calls and fields in this library.
-	apiLevel = 1
+	apiLevel = 2
 	// A queue that sets none has that of its sidecar, which is this by default.
 	defaultJobTimeout = 3 * time.Hour
 )

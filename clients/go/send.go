@@ -115,6 +115,9 @@ func randomID() string {
 // [ErrUnavailable] or the end of the context, the job may be stored; [Options] has an ID with which
 // a send can be repeated.
 func (f *Function[Args, Result]) Send(ctx context.Context, args Args) (*Run[Result], error) {
+	if err := runningJob(ctx).metWait(); err != nil {
+		return nil, err
+	}
 	call := f.Call(args)
 	run := &Run[Result]{queue: f.queue}
 	err := call.surround(ctx, func(ctx context.Context, job message) (err error) {

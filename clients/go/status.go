@@ -56,6 +56,7 @@ type jobStatus struct {
 	Result        string
 	ResultBase64  string
 	DetailsHidden bool
+	Message       struct{ Tag, Body string } // of a child, on request
 }
 
 func (j *jobStatus) public() Status {

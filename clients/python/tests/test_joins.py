@@ -1,7 +1,6 @@
 """Fan-out and join."""
 
 import asyncio
-import contextlib
 import json
 import os
 import runpy
@@ -179,23 +178,6 @@ def test_waiting_parents_start_twice_and_say_what_they_wait_for(stack, tmp_path)
     assert sorted(starts) == sorted([*range(9)] * 2)
 
 
-@pytest.mark.parametrize("later", [[], [7, 8, 9]])
-def test_a_join_is_read_from_its_record_whatever_a_later_run_passes(site, later):
-    queue, passed = site.queue(), iter([[1, 2], later])
-
-    @queue.job
-    def child(job, number: int) -> set[int]:
-        return {number}
-
-    @queue.job
-    def parent(job):
-        return set.union(*results(job.gather("a", map(child.call, next(passed))))) == {1, 2}
-
-    run = parent.send()
-    site.work(queue)
-    assert run.result() is True and site.counts()["succeeded"] == 3
-
-
 def test_a_full_queue_gets_the_rest_of_the_first_calls(site):
     queue, runs = site.queue(), []
     child = echo_on(children := site.queue("children", max_unfinished=1))
@@ -203,7 +185,8 @@ def test_a_full_queue_gets_the_rest_of_the_first_calls(site):
     @queue.job
     def parent(job):
         runs.append(job)
-        return sum(results(job.gather("a", map(child.call, range(600 if len(runs) == 1 else 1)))))
+        numbers = range(600 if len(runs) == 1 else 1)
+        return sum(results(job.gather("a", lambda: map(child.call, numbers))))
 
     run = parent.send()
     assert "has reached its bound" in progress_of(run, queue)
@@ -257,91 +240,28 @@ def test_a_childs_timeout_cannot_exceed_its_queues(site):
     assert "exceeds that of the job queue" in reaches(run, "failed").error
 
 
-def test_children_can_have_another_endpoint(stack, tmp_path):
+def test_children_cannot_have_another_endpoint(stack, tmp_path):
     site = Cluster(stack, tmp_path)
-    child = echo_on(away := distant_queue(site, "away"))
-    queue = site.queue()
-    run = queue.job(name="a")(
-        lambda job: job.gather("a", [child.call(1), child.call(2)])[1].result()
-    ).send()
-    site.work(queue)
-    reaches(run, "snoozed")
-    assert "waitsFor" not in site.job(run.id)
-    site.work(away)
-    assert run.result(LIMIT_S) == 2
-
-
-def distant_queue(site, name):
-    """The library cannot know that this is the same server."""
-    endpoint = site.endpoint.replace("127.0.0.1", "localhost")
-    return waybill.Queue(name, client=waybill.Client(endpoint))
-
-
-@pytest.mark.parametrize("was_watching", [True, False])
-def test_a_distant_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watching):
-    site, begun = Cluster(stack, tmp_path), []
-    parents, children = site.queue(), distant_queue(site, "children")
-    last = echo_on(later := site.queue("later"))
-
-    @children.job
-    def child(job, letter):
-        begun.append(letter)
-        return letter * 300_000
-
-    @parents.job
-    def parent(job):
-        parts = job.gather("a", map(child.call, "xy"))
-        job.gather("b", [last.call(1)])
-        return [part.result()[-1] for part in parts]
-
-    run = parent.send()
-    for queue in (parents, children, parents):
-        queue.drain()
-    waiting = site.job(run.id)
-    assert waiting["waitsFor"] and waiting["nextAt"], "it must run again to save the ends"
-    if was_watching:
-        checkpoint = json.loads(waiting["checkpoint"])
-        checkpoint["$waybill"]["joins"]["a"]["savedAt"] = 0
-        site.act("retry", run.id)
-        site.set_checkpoint(checkpoint)
-        parents.drain()
-    site.admin("topic purge children --yes")
-    site.admin("topic purge %RESULT%children --yes")
-    if not was_watching:
-        parents.drain()
-        assert "the ends of 2 children" in reaches(run, "failed").error and not children.drain()
-        site.act("redrive", run.id)
-    for queue in (parents, children, parents, later, parents):
-        queue.drain()
-    assert run.result(0) == ["x", "y"] and len(begun) == (2 if was_watching else 4)
-
-
-@pytest.mark.parametrize("is_sending", [True, False])
-def test_a_cancel_reaches_distant_children(stack, tmp_path, is_sending):
-    site = Cluster(stack, tmp_path)
-    child, queue = echo_on(away := distant_queue(site, "away")), site.queue()
-    run = queue.job(name="root")(lambda job: job.gather("a", [child.call(1)])).send()
-
-    @away.around_send
-    @contextlib.contextmanager
-    def cancel_in_mid_send(send):
-        if is_sending:
-            site.act("cancel", run.id)
-        yield
-
+    # The library cannot know that this is the same server.
+    client = waybill.Client(site.endpoint.replace("127.0.0.1", "localhost"))
+    child, queue = echo_on(waybill.Queue("away", client=client)), site.queue()
+    run = queue.job(name="a")(lambda job: job.gather("a", [child.call(1)])).send()
     queue.drain()
-    run.cancel()
-    reaches(child.get(f"{run.id}/a/0"), "cancelled")
+    assert "give their queue the parent's client" in reaches(run, "failed").error
 
 
-def test_two_distant_joins_cannot_share_a_name(stack, tmp_path):
-    site = Cluster(stack, tmp_path)
-    child, queue = echo_on(away := distant_queue(site, "away")), site.queue()
-    root = queue.job(name="root")(lambda job: [job.gather("a", [child.call(n)]) for n in (1, 2)])
-    run = root.send()
-    for each in (queue, away, queue):
-        each.drain()
-    assert "two joins" in reaches(run, "failed").error
+def test_a_parent_with_a_distant_join_in_its_checkpoint_fails_and_keeps_it(site):
+    queue, begun = site.queue(), []
+    run = queue.job(name="root")(lambda job: begun.append(job)).options(id="root").send()
+    join = {"queue": "away", "count": 2, "hash": "", "sent": 2, "ended": 1, "since": 2, "saved": 1}
+    site.set_checkpoint({"$waybill": {"joins": {"a": join}}})
+    ends = {"tag": "waybill.ends", "messageId": "root/a/ends/2/0", "body": '{"ends": {}}'}
+    servers.fetch(site.endpoint, "/v1/topics/q/messages", json.dumps(ends))
+    queue.drain()
+    assert "root/a/N of queue away" in reaches(run, "failed").error and not begun
+    assert json.loads(site.job("root")["checkpoint"])["$waybill"]["joins"] == {"a": join}
+    copy = site.job(ends["messageId"])
+    assert copy["state"] != "succeeded" and copy["message"]["body"] == ends["body"]
 
 
 def test_plain_calls_are_checked_before_any_child_is_sent(site):

@@ -99,7 +99,7 @@ class OlderServer(http.server.BaseHTTPRequestHandler):
 class HalfUpgraded(OlderServer):
     """A balancer that passes only the first call to a new sidecar."""
 
-    queue = OlderServer.queue | {"apiLevel": 1}
+    queue = OlderServer.queue | {"apiLevel": 2}
 
 
 @pytest.mark.parametrize("kind", [OlderServer, HalfUpgraded])

@@ -4,6 +4,7 @@ import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
 declare const RESULT: unique symbol;
+declare const ARGS: unique symbol;
 
 /** @internal What a function needs of its queue. */
 export interface Owner {
@@ -23,11 +24,16 @@ export interface Callee {
 }
 
 /** A job that is not yet sent, for `job.gather` and `queue.schedule`. */
-export interface Call<Result = unknown> {
-  /** Exists only for the compiler. */
+export interface Call<Result = unknown, Args = unknown> {
+  /** These two exist only for the compiler. */
   readonly [RESULT]: Result;
+  readonly [ARGS]: Args;
   /** @internal */
   readonly target: Callee;
   /** @internal */
   readonly message: wire.Message;
 }
+
+/** Makes the calls of a join, in the one run that begins it. */
+export type CallMaker<Made extends Call = Call> = () =>
+  readonly Made[] | PromiseLike<readonly Made[]>;

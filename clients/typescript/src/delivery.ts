@@ -1,30 +1,27 @@
-import type { Call } from "./call.js";
+import type { Call, CallMaker } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
 import { runningJob } from "./depth.js";
-import { LostEnds, Polling } from "./distant-join.js";
 import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
 import { describeError, isFinal, meaningOf } from "./failure.js";
 import { type Hook, type Starts, surround } from "./hooks.js";
 import type { JobFunction } from "./job-function.js";
 import { Job } from "./job.js";
-import { joinChildren, Waiting } from "./join.js";
 import { fromProperties } from "./metadata.js";
 import { capture, type OutputSink, OutputWriter } from "./output.js";
 import type { ProgressBox } from "./progress-box.js";
 import { decode, isObject } from "./json.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
-import { ENDS_TAG, keepEnds, SAVE_EVERY_MS } from "./saved-ends.js";
 import { declare, type Declared, OLD_TICK_TAG, TICK_PROPERTY } from "./schedule.js";
 import { UnknownArguments } from "./schema.js";
 import { pause } from "./time.js";
 import { traced } from "./trace.js";
+import { refuseStranded, Waits } from "./waits.js";
 import type * as wire from "./wire.js";
 import type { Keeper } from "./worker/keeper.js";
 
 const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
-const AWAITED_MAX = 256;
 const PROGRESS_INTERVAL_MS = 250;
 
 /** What the code has defined for a queue. */
@@ -63,16 +60,11 @@ export class Delivery extends Job {
   // Most short jobs never read their signal, which Node then does not create.
   readonly #controller = new AbortController();
   #stopped?: Stopped;
-  /** The names of the joins that have unfinished children. */
-  #awaited?: Set<string>;
-  #polling?: Polling;
+  #waits?: Waits;
   #saves?: Promise<unknown>;
-  #joins?: Promise<unknown>;
   #progress?: wire.Progress;
   #progressBox?: ProgressBox;
   #output?: OutputSink;
-  #joinShapes?: Map<string, string>;
-  #openJoins = 0;
   #isForNewerCode = false;
   #isReporting = false;
   #hasEnded = false;
@@ -106,7 +98,7 @@ export class Delivery extends Job {
   }
 
   get awaitsChildren(): boolean {
-    return this.#awaited !== undefined || this.#polling !== undefined;
+    return this.#waits?.met !== undefined;
   }
 
   stop(reason: Stopped["reason"]): void {
@@ -116,9 +108,8 @@ export class Delivery extends Job {
   /** Returns the outcome, or `undefined` if the end of the session is to release the job. */
   async run(): Promise<Outcome | undefined> {
     const { functions, schedules } = this.#source.definitions;
-    const { tag = "", body } = this.#message;
+    const { tag = "" } = this.#message;
     if (tag === OLD_TICK_TAG) return this.#handOverTick(schedules);
-    if (tag === ENDS_TAG) return keepEnds(this.#queue, body);
     const target = functions.get(tag);
     if (!target?.hasHandler) {
       const hint = tag ? "" : " (the job has no tag, and the tag names the function)";
@@ -131,6 +122,7 @@ export class Delivery extends Job {
     let outcome: Outcome | undefined;
     try {
       if (this.#stopped) throw this.#stopped;
+      if (this.#stored.state.joins) refuseStranded(this.id, this.#stored.state);
       const result = await traced(this.#queue.name, this.#message, () =>
         runningJob.run(this.#message, () => this.#execute(target)),
       );
@@ -148,17 +140,12 @@ export class Delivery extends Job {
       this.#progressBox?.close();
       if (this.#output) await this.#output.finish();
     }
-    // `Promise.all` of two joins rejects while the second is still sending.
-    if (this.#joins) await this.#joins;
+    // `Promise.all` of two joins may reject while the second is still sending.
+    if (this.#waits) await this.#waits.finish();
     if (this.#saves) await this.#saves;
-    if (!this.awaitsChildren) return outcome;
+    if (!this.#waits?.met) return outcome;
     if (this.#stopped) return outcomeOfStop(this.#stopped);
-    const until = this.#awaited && { children: [...this.#awaited].slice(0, AWAITED_MAX) };
-    if (!this.#stored.state.joins) return ["nack", { count: false, until }];
-    // A distant join saves its ends only in a run, also while the job waits for another.
-    const { delayMs = SAVE_EVERY_MS, progress } = this.#polling ?? {};
-    const checkpoint = writeCheckpoint(this.#stored);
-    return ["nack", { count: false, until, delayMs, progress, checkpoint }];
+    return ["nack", { count: false, until: this.#waits.until }];
   }
 
   async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {
@@ -182,7 +169,7 @@ export class Delivery extends Job {
         return result;
       } catch (error) {
         // A hook need not look into a group to know that a snooze is no failure.
-        const meaning = meaningOf(error);
+        const meaning = this.#waits?.met ?? meaningOf(error);
         throw meaning instanceof Snooze ? meaning : error;
       }
     });
@@ -191,12 +178,16 @@ export class Delivery extends Job {
 
   /** Returns the handler's result as JSON, or throws `Fail`. */
   #accept(target: JobFunction<never, unknown>, result: unknown): string | undefined {
+    this.#waits?.throwIfMet();
     const text = target.encodeResult(result);
-    if (this.#openJoins > 0) throw new Fail("the handler has returned too early; await job.gather");
+    if (this.#waits?.hasOpenJoins) {
+      throw new Fail("the handler has returned too early; await job.gather");
+    }
     return text;
   }
 
   protected override storeValue(value: unknown): Promise<void> {
+    this.#waits?.throwIfMet();
     return this.#store({ value });
   }
 
@@ -223,29 +214,15 @@ export class Delivery extends Job {
     this.#output.write(text);
   }
 
-  protected override join(
-    name: string,
-    calls: readonly Call[],
-  ): Promise<PromiseSettledResult<unknown>[]> {
-    const parent = {
+  protected override join(name: string, calls: readonly Call[] | CallMaker): Promise<wire.Job[]> {
+    this.#waits ??= new Waits({
       queue: this.#queue,
       message: this.#message,
       signal: this.signal,
       commit: () => this.commit(),
-      joins: (this.#joinShapes ??= new Map<string, string>()),
-      state: this.#stored.state,
-      store: () => this.#store().then(() => this.signal.throwIfAborted()),
-      stop: (reason: Stopped["reason"]) => this.stop(reason),
-    };
-    this.#openJoins++;
-    const outcomes = joinChildren(parent, name, calls).finally(() => this.#openJoins--);
-    // JavaScript's `catch` takes everything, so the snooze must not depend on the handler.
-    const noted = outcomes.catch((error: unknown) => {
-      if (error instanceof Waiting) (this.#awaited ??= new Set()).add(error.join);
-      if (error instanceof Polling) this.#polling = error;
+      stop: (reason) => this.stop(reason),
     });
-    this.#joins = Promise.all([this.#joins, noted]);
-    return outcomes;
+    return this.#waits.join(name, calls);
   }
 
   #outcomeOf(thrown: unknown): Outcome | undefined {
@@ -253,19 +230,12 @@ export class Delivery extends Job {
     const meaning = meaningOf(thrown);
     if (meaning instanceof Snooze) return ["nack", { count: false, delayMs: meaning.delayMs }];
     const error = describeError(thrown);
-    if (meaning instanceof LostEnds) {
-      meaning.join.resend = true;
-      const checkpoint = writeCheckpoint(this.#stored);
-      // Another join of this job may yet turn the outcome into a snooze.
-      delete meaning.join.resend;
-      return ["nack", { error, retry: false, checkpoint }];
-    }
     if (meaning instanceof RetryAfter) return ["nack", { error, delayMs: meaning.delayMs }];
     return ["nack", { error, retry: !isFinal(meaning) }];
   }
 
   /** Stores checkpoints one after another, so that a repeated one never replaces a newer one. */
-  #store(change?: { value: unknown }): Promise<void> {
+  #store(change: { value: unknown }): Promise<void> {
     const saved = Promise.resolve(this.#saves).then(async () => {
       await this.commit();
       const { receiptHandle } = this.#message;

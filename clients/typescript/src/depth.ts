@@ -1,4 +1,4 @@
-// Marks the sends of a running job, for which a full queue still has room.
+// Marks the sends of a running job, for which a full queue still has room, or refuses them.
 import { AsyncLocalStorage } from "node:async_hooks";
 import type * as wire from "./wire.js";
 
@@ -6,6 +6,20 @@ const DEPTH = "waybill-depth";
 const DEPTH_MAX = 8;
 
 export const runningJob = new AsyncLocalStorage<wire.Received>();
+
+/** The wait that a job's handler has got, after which it begins nothing further. */
+export const metWaits = new WeakMap<wire.Received, Error>();
+
+/** Returns the rejection of a send, if the running job has met a wait. */
+export function refusalOfSend(): Promise<never> | undefined {
+  const sender = runningJob.getStore();
+  const wait = sender && metWaits.get(sender);
+  if (!wait) return undefined;
+  const refusal = Promise.reject(wait);
+  // A send that nobody awaits, as in a `finally`, must not end the worker's process.
+  refusal.catch(() => undefined);
+  return refusal;
+}
 
 /** Adds the depth to the properties of a job that the running job sends. */
 export function withDepth(properties: wire.Properties | undefined): wire.Properties | undefined {

@@ -1,5 +1,5 @@
 import type { Call, Owner } from "./call.js";
-import { withDepth } from "./depth.js";
+import { refusalOfSend, withDepth } from "./depth.js";
 import { Fail, Unavailable } from "./errors.js";
 import { surroundSend } from "./hooks.js";
 import { Job } from "./job.js";
@@ -51,6 +51,8 @@ export class JobFunction<Args, Result> {
 
   /** Stores a job durably. Sends that are made at the same time share a request. */
   send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
+    const refusal = refusalOfSend();
+    if (refusal) return refusal;
     // With `async`, each send would pay for a second promise.
     try {
       const message = newMessage(this.#template, args, options);
@@ -97,7 +99,7 @@ export class JobFunction<Args, Result> {
   call(
     args: Sendable<Args>,
     options?: Omit<SendOptions, "id" | "uniqueKey" | "uniqueUntil" | "transaction">,
-  ): Call<Json<Result>> {
+  ): Call<Json<Result>, Json<Args>> {
     const message = newMessage(this.#template, args, options);
     if (message.once || message.uniqueKey !== undefined) {
       throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
@@ -105,7 +107,7 @@ export class JobFunction<Args, Result> {
     if (options && "transaction" in options && options.transaction !== undefined) {
       throw new TypeError("a join or a schedule sends its jobs itself; leave out transaction");
     }
-    return { target: this, message } as unknown as Call<Json<Result>>;
+    return { target: this, message } as unknown as Call<Json<Result>, Json<Args>>;
   }
 
   /** Sets the handler, which replaces any earlier one. */

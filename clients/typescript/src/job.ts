@@ -1,14 +1,22 @@
-import type { Call } from "./call.js";
-import { JobFailed } from "./errors.js";
+import type { Call, CallMaker } from "./call.js";
+import { serverTooOld } from "./errors.js";
 import { describeError } from "./failure.js";
 import { decode, encode, type Json } from "./json.js";
 import { checkCall, checkName, childId } from "./message.js";
 import { fromProperties, type Metadata } from "./metadata.js";
+import { resultOf } from "./result.js";
+import type * as wire from "./wire.js";
 
 type ResultOf<Child> = Child extends Call<infer Result> ? Result : never;
 type Results<Calls> = { -readonly [Index in keyof Calls]: ResultOf<Calls[Index]> };
 type Outcomes<Calls> = {
   -readonly [Index in keyof Calls]: PromiseSettledResult<ResultOf<Calls[Index]>>;
+};
+
+/** The call of a child, as the server has stored it. */
+type CallOf<Made> = {
+  function: string;
+  args: Made extends Call<unknown, infer Args> ? Args : never;
 };
 
 /** What a handler knows about its job. A `Job` that a test creates needs no server. */
@@ -99,33 +107,45 @@ export class Job<Checkpoint = unknown> {
   }
 
   /**
-   * Sends each call once, and returns the results when all these children have ended.
+   * Sends each call once, and returns the result of each when all these children have ended.
    *
-   * Until then it throws `Snooze`, and the handler later runs again from its top. It throws
-   * `JobFailed` for the first child that has not succeeded.
+   * Until then it throws `Snooze`, and the handler later runs again from its top. That run must
+   * pass the same calls, in any order. It throws `JobFailed` for the first child that has not
+   * succeeded.
    */
-  gather<const Calls extends readonly Call[]>(name: string, calls: Calls): Promise<Results<Calls>> {
-    const results = this.#gather(name, calls).then((outcomes) =>
-      outcomes.map((outcome) => {
-        if (outcome.status === "rejected") throw outcome.reason;
-        return outcome.value;
-      }),
-    );
-    return handled(results) as Promise<Results<Calls>>;
+  gather<const Calls extends readonly Call[]>(name: string, calls: Calls): Promise<Results<Calls>>;
+  /** For a list that changes: only the first run makes the calls. Each result has its call. */
+  gather<Made extends Call>(
+    name: string,
+    makeCalls: CallMaker<Made>,
+  ): Promise<(CallOf<Made> & { result: ResultOf<Made> })[]>;
+  gather(name: string, calls: readonly Call[] | CallMaker): Promise<unknown> {
+    const read = (child: wire.Job) => {
+      const result = resultOf(child.messageId, child);
+      return typeof calls === "function" ? { ...callOf(child), result } : result;
+    };
+    return handled(this.#gather(name, calls).then((children) => children.map(read)));
   }
 
   /** Like `gather`, but returns the outcome of every child, as `Promise.allSettled` does. */
   gatherSettled<const Calls extends readonly Call[]>(
     name: string,
     calls: Calls,
-  ): Promise<Outcomes<Calls>> {
-    return handled(this.#gather(name, calls)) as Promise<Outcomes<Calls>>;
+  ): Promise<Outcomes<Calls>>;
+  gatherSettled<Made extends Call>(
+    name: string,
+    makeCalls: CallMaker<Made>,
+  ): Promise<(CallOf<Made> & PromiseSettledResult<ResultOf<Made>>)[]>;
+  gatherSettled(name: string, calls: readonly Call[] | CallMaker): Promise<unknown> {
+    const read = (child: wire.Job) =>
+      typeof calls === "function" ? { ...callOf(child), ...outcomeOf(child) } : outcomeOf(child);
+    return handled(this.#gather(name, calls).then((children) => children.map(read)));
   }
 
-  #gather(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
+  #gather(name: string, calls: readonly Call[] | CallMaker): Promise<wire.Job[]> {
     checkName(name);
-    calls.forEach(checkCall);
-    return this.join(name, calls);
+    if (typeof calls !== "function") return this.join(name, checkCalls(calls));
+    return this.join(name, async () => checkCalls(await calls()));
   }
 
   /** @internal */
@@ -138,8 +158,9 @@ export class Job<Checkpoint = unknown> {
   protected writeOutput?(text: string): void;
 
   /** @internal */
-  protected join(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
-    const children = calls.map(async ({ target, message }, index) => {
+  protected async join(name: string, given: readonly Call[] | CallMaker): Promise<wire.Job[]> {
+    const calls = typeof given === "function" ? await given() : given;
+    const children = calls.map(async ({ target, message }, index): Promise<wire.Job> => {
       const id = childId(this.id, name, index);
       const child = new Job({
         id,
@@ -148,13 +169,33 @@ export class Job<Checkpoint = unknown> {
         tenant: message.tenant ?? this.tenant,
         signal: this.signal,
       });
+      const end = { messageId: id, attempts: 1, message };
       try {
-        return decode(await target.execute(message.body, child));
+        const result = (await target.execute(message.body, child)) ?? "";
+        return { ...end, state: "succeeded", endedAt: Date.now(), result };
       } catch (error) {
-        throw new JobFailed({ id, state: "failed", attempts: 1, error: describeError(error) });
+        return { ...end, state: "failed", error: describeError(error) };
       }
     });
-    return Promise.allSettled(children);
+    return Promise.all(children);
+  }
+}
+
+function checkCalls(calls: readonly Call[]): readonly Call[] {
+  calls.forEach(checkCall);
+  return calls;
+}
+
+function callOf({ message }: wire.Job): { function: string; args: unknown } {
+  if (!message) throw serverTooOld();
+  return { function: message.tag ?? "", args: decode(message.body) };
+}
+
+function outcomeOf(child: wire.Job): PromiseSettledResult<unknown> {
+  try {
+    return { status: "fulfilled", value: resultOf(child.messageId, child) };
+  } catch (reason) {
+    return { status: "rejected", reason };
   }
 }
 

@@ -6,7 +6,7 @@ import { finite } from "./message.js";
 import type * as wire from "./wire.js";
 
 /** The least `apiLevel` of a server that has all the calls and fields in this library. */
-const API_LEVEL = 1;
+const API_LEVEL = 2;
 const LONG_WAIT_MS = 5000;
 /** A queue that sets none has that of its sidecar, which is this by default. */
 const JOB_TIMEOUT_MS = 3 * 3_600_000;

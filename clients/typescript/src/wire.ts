@@ -83,13 +83,16 @@ export interface Join {
   count?: number;
   first?: number;
   children?: Child[];
+  calls?: Child[];
+  withCalls?: boolean;
   from?: number;
 }
 
 export interface JoinAnswer {
-  state: "new" | "sending" | "waiting" | "ended";
+  state: "new" | "sending" | "waiting" | "matching" | "ended";
   stored?: number;
   children?: Job[];
+  order?: number[];
   next?: number;
   obstacle?: string;
 }
@@ -121,7 +124,7 @@ export interface Job {
   resultBase64?: string;
   history?: { attempt: number; error?: string }[];
   detailsHidden?: boolean;
-  message?: { body: string };
+  message?: { tag?: string; body: string };
 }
 
 export interface Jobs {

@@ -22,59 +22,41 @@ describe("a join", { concurrency: 4 }, () => {
     await reaches(child.get(`${run.id}/a/0`), "cancelled");
   });
 
-  it("polls for children that have another endpoint", async (t) => {
-    const scene = await Scene.open(t, server);
-    // The library cannot know that it is the same server.
-    const endpoint = server.endpoint.replace("127.0.0.1", "localhost");
-    scene.queue.job("double", ({ n }: { n: number }) => 2 * n);
-    const client = new Client({ endpoint });
-    const away: JobFunction<{ n: number }, number> = new Queue(scene.name, { client }).job(
-      "double",
-    );
-    const root = scene.queue.job("root", (_, job) =>
-      job.gather("a", [away.call({ n: 1 }), away.call({ n: 2 })]),
-    );
-    scene.work();
-    assert.deepEqual(await (await root.send()).result(), [2, 4]);
+  it("refuses children that have another endpoint", async (t) => {
+    const { queue, name } = await Scene.open(t, server);
+    const client = new Client({ endpoint: server.endpoint });
+    const away = new Queue(name, { client }).job("away", () => {});
+    const run = await queue.job("root", (_, job) => job.gather("a", [away.call()])).send();
+    await queue.drain();
+    assert.match((await failureOf(run)).error ?? "", /give their queue the parent's client/);
   });
 
-  // Each scene has a proxy, and so an endpoint, of its own.
-  for (const wasWatching of [true, false]) {
-    it(`outlasts distant results that it has ${wasWatching ? "saved" : "never seen"}`, async (t) => {
-      const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
-      let starts = 0;
-      const part = other.queue.job("part", ({ n }: { n: number }) => (starts++, n));
-      const calls = [part.call({ n: 0 }), part.call({ n: 1 }, { delayMs: 3_600_000 })];
-      const run = await scene.queue.job("whole", (_, job) => job.gather("a", calls)).send();
-      await scene.queue.drain();
-      await other.queue.drain();
-      await scene.ageJoin("a");
-      if (wasWatching) await scene.queue.drain();
-      await other.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
-      await other.act("run");
-      const finish = () =>
-        until(async () => {
-          await other.queue.drain();
-          return (await scene.queue.drain()) === 0;
-        });
-      await finish();
-      if (!wasWatching) {
-        assert.match((await failureOf(run)).error ?? "", /redrive this job/);
-        await scene.act("redrive");
-        await finish();
-      }
-      assert.equal((await run.status()).state, "succeeded");
-      assert.deepEqual([await run.result(), starts], [[0, 1], wasWatching ? 2 : 3]);
-    });
-  }
+  it("fails a parent that has such children in its checkpoint", async (t) => {
+    const scene = await Scene.open(t, server);
+    const run = await scene.queue.job("root", () => "has begun anew").send(undefined, { id: "p" });
+    type Received = { messages: [{ receiptHandle: string }] };
+    const [job] = (await scene.act<Received>("receive", {})).messages;
+    const checkpoint = { $waybill: { joins: { a: { queue: "away", count: 1, hash: "" } } } };
+    await scene.call(`leases/${job.receiptHandle}/nack`, { count: false, delayMs: 0, checkpoint });
+    scene.work();
+    assert.match((await failureOf(run)).error ?? "", /p\/a\/N of queue away/);
+  });
 
-  it("cancels distant children that are just being sent", async (t) => {
-    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
-    const part = other.queue.job("part", () => {});
-    const run = await scene.queue.job("whole", (_, job) => job.gather("a", [part.call()])).send();
-    other.loses = async ({ path }) => path.endsWith("/batch") && !(await run.cancel());
+  it("lets one branch go on while another waits, and survives an unawaited send", async (t) => {
+    const scene = await Scene.open(t, server);
+    const part = scene.queue.job("part", ({ n }: { n: number }) => n);
+    const slow = part.call({ n: 0 }, { delayMs: 3_600_000 });
+    const whole = scene.queue.job("whole", (_, job) => {
+      // The inner join of a function that makes calls must not wait for the outer one.
+      const second = async () => (await job.gather("b", [part.call({ n: 1 })])).map(next);
+      const next = (n: number) => part.call({ n: n + 1 });
+      const branches = Promise.all([job.gather("a", [slow]), job.gather("c", second)]);
+      return branches.finally(() => void part.send({ n: 9 }));
+    });
+    const run = await whole.send();
     await scene.queue.drain();
-    await reaches(part.get(`${run.id}/a/0`), "cancelled");
+    assert.equal(await part.get(`${run.id}/c/0`).result(), 2);
+    assert.equal((await scene.queue.counts()).succeeded, 2);
   });
 
   it("runs children of children with one slot, and uses no attempt", async (t) => {
@@ -182,14 +164,15 @@ describe("a join", { concurrency: 4 }, () => {
     let starts = 0;
     const part = other.job("part", ({ n }: { n: number }) => n);
     const calls = [part.call({ n: 0 }), part.call({ n: 1 }, { delayMs: 3_600_000 })];
-    const whole = scene.queue.job("whole", (_, job) => job.gather("a", starts++ ? [] : calls));
+    const whole = scene.queue.job("whole", (_, job) => job.gather("a", () => (starts++, calls)));
     const run = await whole.send();
     scene.work();
     scene.work({}, other);
     await until(async () => (await run.status()).progressText === "1 of 2");
     await scene.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
     await scene.call(`topics/${other.name}/groups/${other.name}/run`, { all: true });
-    assert.deepEqual([await run.result(), starts], [[0, 1], 2]);
+    const children = range(2).map((n) => ({ function: "part", args: { n }, result: n }));
+    assert.deepEqual([await run.result(), starts], [children, 1]);
   });
 
   it("repeats a call whose response is lost, and leaves a full queue room", async (t) => {
@@ -250,8 +233,8 @@ describe("a join", { concurrency: 4 }, () => {
 
   for (const means of ["the library", "a command"]) {
     it(`begins no descendant after a cancel by ${means}`, async (t) => {
-      const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
-      const leaf = other.queue.job("leaf", () => "has run");
+      const scene = await Scene.open(t, server);
+      const leaf = scene.otherQueue("other").job("leaf", () => "has run");
       const branch = scene.queue.job("branch", (_, job) => job.gather("b", [leaf.call()]));
       const run = await scene.queue
         .job("root", (_, job) => job.gather("a", [branch.call()]))

@@ -170,15 +170,6 @@ export class Scene {
     });
   }
 
-  /** Makes a join of the only job one that has not saved its children's ends for a long time. */
-  async ageJoin(name: string): Promise<void> {
-    await this.act("retry");
-    type Received = { messages: [{ receiptHandle: string; checkpoint: string }] };
-    const [job] = (await this.act<Received>("receive", {})).messages;
-    const checkpoint = job.checkpoint.replace(`"${name}":{`, '$&"savedAt":0,');
-    await this.call(`leases/${job.receiptHandle}/nack`, { count: false, delayMs: 0, checkpoint });
-  }
-
   command(...words: string[]): Promise<string> {
     return new Process(WAYBILL, [...words, "--broker", this.server.broker]).succeeds();
   }

@@ -9,7 +9,7 @@ import { Client, Queue } from "waybill-queue";
 const ERROR = { code: "BAD_REQUEST", message: "unknown field `partial`", retryable: false };
 
 // Behind a balancer, only the first call may reach a sidecar that is upgraded.
-for (const apiLevel of [undefined, 1]) {
+for (const apiLevel of [undefined, 2]) {
   it(`names a sidecar of 0.4.0 at once, after a first response of level ${apiLevel}`, async (t) => {
     const server = createServer((request, response) => {
       const isKnown = request.method === "PUT" && request.url === "/v1/queues/q";

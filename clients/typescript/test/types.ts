@@ -43,6 +43,8 @@ queue.job("parent", async (_, job: Job<number>) => {
   results satisfies [string, number];
   // @ts-expect-error Each result has the type of its call.
   results satisfies [string, string];
+  const [child] = await job.gather("made", () => [parse.call({ n: "1" })]);
+  child satisfies { function: string; args: { n: string }; result: number } | undefined;
   // @ts-expect-error A join takes calls, not sends.
   await job.gather("sent", [encode.send(video)]);
   // @ts-expect-error The checkpoint is a number.

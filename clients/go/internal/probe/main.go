@@ -108,6 +108,18 @@ func run(ctx context.Context, job *waybill.Job, script *function, args arguments
 				calls = append(calls, script.Call(part))
 			}
 			return waybill.Gather(ctx, job, "parts", calls)
+		case "gather-file":
+			calls, err := callsInFile(script)
+			if err != nil {
+				return nil, err
+			}
+			return waybill.Gather(ctx, job, "parts", calls)
+		case "gather-once":
+			return gatherOnce(ctx, job, script)
+		case "side-by-side":
+			return sideBySide(ctx, job, script, args.Value)
+		case "careless":
+			return careless(ctx, job, script, args.Value)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", step, err)

@@ -9,12 +9,13 @@ from ._job import Job
 from ._outcomes import Fail, RetryAfter, Snooze, Stopped
 from ._output import Output
 from ._queue import Queue, awork, work
-from ._run import Run
+from ._run import Child, Run
 from ._schedule import Schedule, Schedules
 from ._wire import Status
 
 __all__ = [
     "Call",
+    "Child",
     "Client",
     "Error",
     "Fail",

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.json import decode
 
-from . import _capture, _depth, _hooks, _join, _saved_ends, _trace
+from . import _capture, _depth, _hooks, _join, _trace
 from ._board import HAS_LOOP, NO_THREAD
 from ._call import Definition
 from ._channel import Channel, Report
@@ -86,9 +86,6 @@ class Attempt:
         try:
             if self._tag == OLD_TICK_TAG:
                 return await self._hand_over_tick(registry)
-            if self._tag == _saved_ends.TAG:
-                await _saved_ends.keep(self.delivery.channel, self._message)
-                return "ack", {}
             if not (function := registry.functions.get(self._tag)):
                 return self._unknown(f"function {self._tag!r}" if self._tag else UNTAGGED)
             return await self._call(function, threads)
@@ -137,7 +134,9 @@ class Attempt:
             return self._unknown(f"function {self._tag!r} with the parameter {error.name!r}")
         except Fail as error:
             call = functools.partial(fail, str(error))  # The hooks see this failure too.
-        _depth.enter(self._message)
+        if self.delivery.checkpoint.state:
+            _join.refuse_stranded(self.delivery)
+        _depth.enter(self._message, self.delivery.waits)
         with _trace.span(self._message):
             if not function._is_async:
                 fields = await self._call_on_thread(function, call, threads)
@@ -145,7 +144,8 @@ class Attempt:
                 awaiting = functools.partial(self._await, function, call)
                 fields = await self._allow_cancel(_hooks.asurround(hooks, job, awaiting))
             else:
-                fields = ack_for(function, await self._allow_cancel(call()))
+                fields = self._ack(function, await self._allow_cancel(call()))
+        self.delivery.waits.raise_if_met()  # A hook may have met it.
         log.debug("%s has returned", self)
         return "ack", fields
 
@@ -185,18 +185,25 @@ class Attempt:
     def _call_and_dump(self, function: Definition[Any], call: Callable[[], Any]) -> Rest:
         try:
             if not isinstance(result := call(), CoroutineType):
-                return ack_for(function, result)
+                return self._ack(function, result)
         except Exception as error:
+            self.delivery.waits.raise_if_met()
             self._log_failure(error)
             raise
         return self._allow_cancel(self._await(function, functools.partial(identity, result)))
 
     async def _await(self, function: Definition[Any], call: Callable[[], Any]) -> Fields:
         try:
-            return ack_for(function, await call())
+            return self._ack(function, await call())
         except Exception as error:
+            self.delivery.waits.raise_if_met()
             self._log_failure(error)
             raise
+
+    def _ack(self, function: Definition[Any], result: object) -> Fields:
+        # A hook that holds a transaction must see the wait that the function has caught.
+        self.delivery.waits.raise_if_met()
+        return ack_for(function, result)
 
     async def _allow_cancel[T](self, work: Coroutine[Any, Any, T]) -> T:
         self._cancellable = asyncio.current_task()
@@ -246,8 +253,10 @@ class Attempt:
             log.error("%s has failed", self, exc_info=error)
 
     def _outcome_of(self, error: BaseException) -> Outcome | None:
+        self.awaits_children = self.delivery.waits.is_met
+        if self.awaits_children:
+            error = self.delivery.waits.meet()
         meaning = meaning_of(error)
-        self.awaits_children = isinstance(meaning, _join.Waiting)
         if reason := self.job._stopping:
             # A timeout fails the attempt, so it shows in a log with the default level.
             say = log.warning if reason == "timeout" else log.info
@@ -256,11 +265,6 @@ class Attempt:
         self._log_failure(error)
         if self.on_error and not isinstance(meaning, Snooze):
             self.on_error(error)
-        checkpoint = self.delivery.checkpoint
-        if self.awaits_children and "joins" in checkpoint.state:
-            # A distant join saves its ends only in a run, also while the job waits for another.
-            latest = {"delayMs": _saved_ends.SAVE_EVERY_MS, "checkpoint": checkpoint.text()}
-            return "nack", latest | nack_for(meaning)
         return "nack", nack_for(meaning)
 
 

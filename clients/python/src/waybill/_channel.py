@@ -35,7 +35,7 @@ Report = Literal["ack", "nack", "extend"]
 Operation = Literal["send", "status", "output"] | Report
 
 # The least `apiLevel` of a server that has all the calls and fields in this library.
-API_LEVEL = 1
+API_LEVEL = 2
 POLL_S = 20
 # The server's, for a queue that has none.
 JOB_TIMEOUT_MS = 3 * 3_600_000

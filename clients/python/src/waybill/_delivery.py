@@ -14,6 +14,7 @@ from ._message import Message
 from ._output import Writer
 from ._spool import Spool
 from ._threads import notify
+from ._waits import Waits
 from ._wire import Fields, StopReason
 
 PROGRESS_INTERVAL_S = 0.25
@@ -30,10 +31,7 @@ class Delivery:
         # Taken out, so that the next checkpoint removes it.
         self.unknown_since: int | None = self.checkpoint.state.pop("unknownSince", None)
         self.is_over = False
-        # A hash of the calls of each join in this run, and the names of the unfinished ones.
-        self.joins: dict[str, int] = {}
-        self.awaited: list[str] = []
-        self.joins_in_flight: set[asyncio.Future[None]] = set()
+        self.waits = Waits()
         # With a cell, the worker's keeper sends the progress. Otherwise this event loop does.
         self.cell: Cell | None = None
         self._owns_cell = True

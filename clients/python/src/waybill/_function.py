@@ -14,6 +14,7 @@ from ._client import Client
 from ._hooks import Hooks, write_metadata
 from ._job import Job
 from ._run import Run
+from ._set_order import sort_sets
 from ._settings import stated
 from ._signature import Signature
 from ._transport import block
@@ -52,7 +53,8 @@ class Function[**P, R](Definition[R]):
         """Describes a job for a join or a schedule, and sends nothing."""
         if self._transaction is not None:
             raise TypeError("a join or a schedule sends its jobs itself; leave out transaction")
-        return Call(self, self._signature.dump_arguments(args, kwargs))
+        body = self._signature.dump_arguments(args, kwargs)
+        return Call(self, sort_sets(body, self._signature._bind(args, kwargs)))
 
     def get(self, id: str) -> Run[R]:
         """Returns the job with this id, without asking the server."""

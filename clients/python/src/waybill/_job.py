@@ -9,14 +9,13 @@ from typing import Any
 
 from . import _join
 from ._board import Progress
-from ._call import Call, Definition, Relative, check_call, definitions
+from ._call import Call, Definition, Relative, definitions
 from ._channel import Channel
 from ._codec import Checkpoint
 from ._delivery import Delivery
-from ._distant_join import DistantJoin, is_distant
 from ._hooks import read_metadata
 from ._outcomes import Stopped, describe
-from ._run import EndedRun, Run
+from ._run import Child
 from ._signature import Signature
 from ._transport import block
 from ._wire import Fields, check_name, log, printable
@@ -99,11 +98,13 @@ class Job:
 
     def save(self, value: object) -> None:
         """Stores a durable checkpoint of up to 8 KiB, then raises `Stopped` if `stopping`."""
+        self._raise_if_waiting()
         self._checkpoint.set(value)
         block(self._store(is_blocking=True))
 
     async def asave(self, value: object) -> None:
         """Like `save`, for asyncio."""
+        self._raise_if_waiting()
         self._checkpoint.set(value)
         await self._store(is_blocking=False)
 
@@ -132,17 +133,26 @@ class Job:
     def flush(self) -> None:
         """Does nothing, since text is sent by itself. `print(file=job, flush=True)` calls it."""
 
-    def gather[R](self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
-        """Sends each call once, and returns these children when all have ended.
+    def gather[R](
+        self, name: str, calls: Iterable[Call[R]] | Callable[[], Iterable[Call[R]]]
+    ) -> list[Child[R]]:
+        """Sends each call once, and returns the child of each when all have ended.
 
-        Until then it snoozes this job, whose function later runs again from its top. That run gets
-        the same children, whatever calls it passes. `name` tells the joins of one job apart.
+        Until then it snoozes this job, whose function later runs again from its top. That run must
+        pass the same calls, in any order. For a list that changes, pass a function that makes the
+        calls; only the first run calls it. `name` tells the joins of one job apart.
         """
-        return block(self._gather(name, list(calls), is_blocking=True))
+        return block(self._gather(name, calls, is_blocking=True))
 
-    async def agather[R](self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
-        """Like `gather`, for asyncio."""
-        return await self._gather(name, list(calls), is_blocking=False)
+    async def agather[R](
+        self, name: str, calls: Iterable[Call[R]] | _join.MakeCalls[R]
+    ) -> list[Child[R]]:
+        """Like `gather`, for asyncio. The function that makes the calls may be an `async def`."""
+        return await self._gather(name, calls, is_blocking=False)
+
+    def _raise_if_waiting(self) -> None:
+        if self._delivery:
+            self._delivery.waits.raise_if_met()
 
     async def _store(self, is_blocking: bool) -> None:
         if self._delivery and (reason := await self._delivery.save(is_blocking)):
@@ -150,39 +160,36 @@ class Job:
         if self.stopping:
             raise Stopped(self.stopping)
 
-    async def _gather[R](self, name: str, calls: list[Call[R]], is_blocking: bool) -> list[Run[R]]:
+    async def _gather[R](
+        self, name: str, given: Iterable[Call[R]] | _join.MakeCalls[R], is_blocking: bool
+    ) -> list[Child[R]]:
+        self._raise_if_waiting()
         check_name(name)
-        for call in calls:
-            check_call(call)
-        _join.check(calls)
+        calls = given if callable(given) else _join.check(given)
         if not self._delivery:
-            children = {_join.child_id(self.id, name, at): call for at, call in enumerate(calls)}
-            return [
-                EndedRun(call._function, id, await self._run_here(id, call, is_blocking))
-                for id, call in children.items()
+            if callable(calls):
+                calls = await _join.make_calls(calls, is_blocking)
+            prefix = _join.prefix_of(self.id, name)
+            ends = [
+                await self._run_here(f"{prefix}/{index}", call, is_blocking)
+                for index, call in enumerate(calls)
             ]
+            return children_of(calls, ends)
         if calls and self.stopping:
             raise Stopped(self.stopping)
-        join: _join.Join | DistantJoin
+        join = _join.Join(self._delivery, name, calls, is_blocking)
         try:
-            if is_distant(self._delivery, calls, is_blocking):
-                join = DistantJoin(self._delivery, name, calls, is_blocking)
-                ends = await join.run(lambda: self._store(is_blocking))
-            else:
-                join = _join.Join(self._delivery, name, calls, is_blocking)
-                ends = await join.run()
+            ends = await join.run()
         except Stopped as stop:
             self.stopping = self.stopping or stop.args[0]
             raise
-        functions = {call._function._name: call._function for call in calls}
-        runs: list[Run[R]] = []
-        for index, end in enumerate(ends):
-            # An end that a library has saved has no tag.
-            tag = end.get("tag") or (calls[index]._function._name if index < len(calls) else "")
-            if tag not in functions:
-                functions[tag] = relative(join.channel, end["topic"], tag)
-            runs.append(EndedRun(functions[tag], end["messageId"], end))
-        return runs
+        if not callable(calls):
+            return children_of(calls, ends)
+        function_of = functools.cache(functools.partial(relative, join.channel))
+        return [
+            Child(function_of(end["topic"], end["message"]["tag"]), end["message"]["body"], end)
+            for end in ends
+        ]
 
     async def _run_here[R](self, id: str, call: Call[R], is_blocking: bool) -> Fields:
         child = Job(
@@ -201,8 +208,13 @@ class Job:
             return end | {"state": "failed", "error": describe(error)}
 
 
+def children_of[R](calls: list[Call[R]], ends: list[Fields]) -> list[Child[R]]:
+    pairs = zip(calls, ends, strict=True)
+    return [Child(call._function, call._message["body"], end) for call, end in pairs]
+
+
 def relative(channel: Channel, queue: str, tag: str) -> Definition[Any]:
-    """Returns the function of a child that this run of its parent has not called."""
+    """Returns the function of a child whose call an earlier run of its parent may have made."""
 
     def untyped(job: Job) -> Any: ...
 

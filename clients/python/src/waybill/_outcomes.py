@@ -5,7 +5,7 @@ import traceback
 from collections.abc import Sequence
 
 from ._errors import JobFailed
-from ._wire import Duration, Fields, millis, present, printable
+from ._wire import Duration, Fields, millis, printable
 
 # The server keeps less, also from both ends.
 ERROR_END_CHARS = 2000
@@ -15,8 +15,6 @@ STUCK: Fields = {"stuck": True, "error": "the function ignores its stop, and can
 
 class Fail(Exception):
     """Raise it to fail the job without a retry."""
-
-    _checkpoint: str | None = None
 
 
 class RetryAfter(Exception):
@@ -71,7 +69,7 @@ def nack_for(error: BaseException) -> Fields:
     if isinstance(error, RetryAfter):
         return error._nack | {"error": describe(error)}
     if isinstance(error, Fail):
-        return present(retry=False, error=describe(error), checkpoint=error._checkpoint)
+        return {"retry": False, "error": describe(error)}
     return {"retry": not isinstance(error, JobFailed), "error": describe(error)}
 
 

@@ -1,10 +1,11 @@
 """A job as its sender sees it."""
 
 import contextlib
+import functools
 import math
 import time
 from collections.abc import AsyncGenerator, Generator
-from typing import cast
+from typing import Any, cast
 
 from . import _arrival, _manage, _output
 from ._call import Definition
@@ -219,12 +220,22 @@ class Run[R]:
             raise Error(f"the result of {self.id} differs from {name}'s type: {error}") from error
 
 
-class EndedRun[R](Run[R]):
-    """A child whose end its join has read."""
+class Child[R](Run[R]):
+    """An ended job of `Job.gather`, with its call.
 
-    def __init__(self, function: Definition[R], id: str, end: Fields | None) -> None:
-        super().__init__(function, id)
-        self._end = end
+    Attributes:
+        function: The name of its function.
+    """
+
+    def __init__(self, function: Definition[R], body: str, end: Fields) -> None:
+        super().__init__(function, end["messageId"])
+        self.function = function._name
+        self._body, self._end = body, end
+
+    @functools.cached_property
+    def arguments(self) -> dict[str, Any]:
+        """Those that its call has given, by name."""
+        return self._function._signature.load_earlier_arguments(self._body)
 
     async def _wait(self, timeout: Duration | None, is_blocking: bool) -> Fields | None:
         return self._end

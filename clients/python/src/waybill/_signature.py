@@ -95,6 +95,15 @@ class Signature:
             self._bind((), texts)
         return {name: self._load_argument(name, text) for name, text in texts.items()}
 
+    def load_earlier_arguments(self, body: str) -> Fields:
+        """Restores a call that another version of the function may have got."""
+        return {
+            name: self._codec(name).load(text)
+            if name in self._parameters or self._rest
+            else msgspec.json.decode(text)
+            for name, text in split(body).items()
+        }
+
     def dump_result(self, value: object) -> str:
         """Raises `ValueError` or `TypeError` for a result that would not arrive as it is."""
         codec = self.result

@@ -3,5 +3,9 @@
 import pytest
 
 pytest.register_assert_rewrite(
-    "contract.kit.cases", "contract.kit.reopening", "contract.kit.values", "contract.kit.trial"
+    "contract.kit.cases",
+    "contract.kit.joins",
+    "contract.kit.reopening",
+    "contract.kit.values",
+    "contract.kit.trial",
 )

@@ -395,26 +395,7 @@ def users_and_tls(trial):
     assert trial.exit_code(trial.work(**stranger)) != 0
 
 
-# Joins and schedules
-
-
-@case
-def joins(trial):
-    """A parent frees the only slot for its children, and fails with a child that has failed."""
-    trial.create()
-    fault = trial.proxy.plan("lose response", "/joins/", "waiting")
-    # More than one request takes.
-    values = [*range(3), *(letter * 300_000 for letter in "abc")]
-    parent = trial.send("gather", value=[{"steps": [], "value": value} for value in values])
-    empty = trial.send("gather", value=[])
-    failing = trial.send("gather", value=[{"steps": []}, {"steps": ["fail"]}])
-    trial.work()
-    assert trial.result(parent) == values and fault.has_struck
-    assert set(trial.attempts(parent)) == {1}
-    assert all(trial.attempts(f"{parent}/parts/{index}") == [1] for index in range(len(values)))
-    assert trial.result(empty) == []
-    status = trial.reaches(failing, "failed")
-    assert status["attempts"] == 1 and "a failure" in status["error"]
+# Output and schedules
 
 
 def shown(answer):

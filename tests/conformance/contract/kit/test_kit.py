@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness.fixtures import scratch, selected
 
-from contract.kit import next_jobs, reopening, values  # noqa: F401 (they add to CASES)
+from contract.kit import joins, next_jobs, reopening, values  # noqa: F401 (they add to CASES)
 from contract.kit.cases import CASES
 from contract.kit.libraries import LIBRARIES
 from contract.kit.trial import CREATING, Probe, Trial

@@ -14,6 +14,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 
 /** The kit's probe for the Java library. ../README.md describes it. */
 public class Probe {
@@ -100,7 +101,8 @@ public class Probe {
     return script.value();
   }
 
-  static Object lastStep(JobFunction<Script, Object> self, String step, Script script, Job job) {
+  static Object lastStep(JobFunction<Script, Object> self, String step, Script script, Job job)
+      throws Exception {
     return switch (step) {
       case "huge" -> "x".repeat(5_000_000);
       case "time" -> script.at().toEpochMilli();
@@ -109,8 +111,62 @@ public class Probe {
         List<Script> children = List.of(JSON.convertValue(script.value(), Script[].class));
         yield job.gather("parts", children.stream().map(self::call).toList());
       }
+      case "gather-file" -> job.gather("parts", callsInFile(self));
+      case "gather-once" -> gatherOnce(self, job);
+      case "side-by-side" -> {
+        Script[] children = JSON.convertValue(script.value(), Script[].class);
+        var left = onThread(job, "left", self.call(children[0]));
+        var right = onThread(job, "right", self.call(children[1]));
+        yield List.of(left.join(), right.join());
+      }
+      case "careless" -> careless(self, job, script.value());
       default -> throw new Fail("unknown step " + step);
     };
+  }
+
+  static Call<Object> echo(JobFunction<Script, Object> self, Object value) {
+    return self.call(new Script(List.of(), value, null));
+  }
+
+  static List<Call<Object>> callsInFile(JobFunction<Script, Object> self) throws IOException {
+    return Files.readAllLines(Path.of("calls")).stream().map(line -> echo(self, line)).toList();
+  }
+
+  static Object gatherOnce(JobFunction<Script, Object> self, Job job) throws Exception {
+    List<Child<Script, Object>> children =
+        job.gather(
+            "parts",
+            self,
+            () -> {
+              print(object().put("event", "make").put("id", job.id()));
+              return callsInFile(self);
+            });
+    return children.stream().map(it -> List.of(it.arguments().value(), it.result())).toList();
+  }
+
+  static CompletableFuture<Object> onThread(Job job, String name, Call<Object> call) {
+    return CompletableFuture.supplyAsync(
+        () -> job.gather(name, List.of(call)).get(0), Thread::startVirtualThread);
+  }
+
+  static Object careless(JobFunction<Script, Object> self, Job job, Object ending) {
+    Object[] answer = {"false"};
+    ignoreErrors(() -> answer[0] = job.gather("first", List.of(echo(self, "true"))).get(0));
+    ignoreErrors(() -> job.gather("second", List.of(echo(self, answer[0]))));
+    ignoreErrors(() -> echo(self, answer[0]).send());
+    ignoreErrors(() -> job.save(new Saved(answer[0])));
+    if ("false".equals(answer[0]) && "fail".equals(ending)) {
+      throw new Fail("a failure");
+    }
+    return answer[0];
+  }
+
+  static void ignoreErrors(Runnable action) {
+    try {
+      action.run();
+    } catch (RuntimeException ignored) {
+      // The library must hold its rule all the same.
+    }
   }
 
   static void awaitGate(Job job) throws IOException, InterruptedException {

@@ -1,5 +1,5 @@
 // The probe of the TypeScript library. ../README.md says what it does.
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as waybill from "../../../../../clients/typescript/dist/index.js";
@@ -26,6 +26,34 @@ async function wait({ id, signal }) {
   }
 }
 
+function callsInFile(script) {
+  const lines = readFileSync("calls", "utf8").split("\n").filter(Boolean);
+  return lines.map((value) => script.call({ steps: [], value }));
+}
+
+async function gatherOnce(script, job) {
+  const children = await job.gather("parts", () => {
+    say({ event: "make", id: job.id });
+    return callsInFile(script);
+  });
+  return children.map(({ args, result }) => [args.value, result]);
+}
+
+async function sideBySide(script, job, [left, right]) {
+  const join = (name, part) => job.gather(name, [script.call(part)]);
+  return (await Promise.all([join("left", left), join("right", right)])).flat();
+}
+
+async function careless(script, job, ending) {
+  const first = script.call({ steps: [], value: "true" });
+  const [value] = await job.gather("first", [first]).catch(() => ["false"]);
+  await job.gather("second", [script.call({ steps: [], value })]).catch(() => {});
+  await script.send({ steps: [], value }).catch(() => {});
+  await job.save({ saved: value }).catch(() => {});
+  if (value === "false" && ending === "fail") throw new waybill.Fail("a failure");
+  return value;
+}
+
 function define(queue) {
   const script = queue.job("script", Arguments, async ({ steps, value = null, at }, job) => {
     const { id, attempt, isLastAttempt: lastAttempt, tenant, metadata, tick } = job;
@@ -45,6 +73,10 @@ function define(queue) {
       if (step === "time") return at.getTime();
       if (step === "send") return (await script.send({ steps: [], value })).id;
       if (step === "gather") return job.gather("parts", value.map((part) => script.call(part)));
+      if (step === "gather-file") return job.gather("parts", callsInFile(script));
+      if (step === "gather-once") return gatherOnce(script, job);
+      if (step === "side-by-side") return sideBySide(script, job, value);
+      if (step === "careless") return careless(script, job, value);
     }
     return value;
   });

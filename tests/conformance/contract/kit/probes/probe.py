@@ -1,10 +1,13 @@
 """The probe of the Python library. ../README.md says what it does."""
 
+import asyncio
+import contextlib
 import json
 import os
 import sys
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import waybill
@@ -23,6 +26,41 @@ def wait(job: waybill.Job) -> None:
             say(event="stopped", id=job.id, reason=job.stopping)
             raise waybill.Stopped
         time.sleep(0.05)
+
+
+def calls_in_file(script: Any) -> list[Any]:
+    return [script.call([], line) for line in Path("calls").read_text().splitlines()]
+
+
+def gather_once(script: Any, job: waybill.Job) -> list[Any]:
+    def make() -> list[Any]:
+        say(event="make", id=job.id)
+        return calls_in_file(script)
+
+    return [[child.arguments["value"], child.result()] for child in job.gather("parts", make)]
+
+
+async def side_by_side(script: Any, job: waybill.Job, parts: list[Any]) -> list[Any]:
+    left, right = await asyncio.gather(
+        job.agather("left", [script.call(**parts[0])]),
+        job.agather("right", [script.call(**parts[1])]),
+    )
+    return [child.result() for child in left + right]
+
+
+def careless(script: Any, job: waybill.Job, ending: object) -> object:
+    answer: object = "false"
+    with contextlib.suppress(BaseException):
+        answer = job.gather("first", [script.call([], "true")])[0].result()
+    with contextlib.suppress(BaseException):
+        job.gather("second", [script.call([], answer)])
+    with contextlib.suppress(BaseException):
+        script.send([], answer)
+    with contextlib.suppress(BaseException):
+        job.save({"saved": answer})
+    if (answer, ending) == ("false", "fail"):
+        raise waybill.Fail("a failure")
+    return answer
 
 
 def define(queue: waybill.Queue) -> Any:
@@ -70,6 +108,14 @@ def define(queue: waybill.Queue) -> Any:
                 case "gather":
                     children = job.gather("parts", [script.call(**part) for part in value])
                     return [child.result() for child in children]
+                case "gather-file":
+                    return [child.result() for child in job.gather("parts", calls_in_file(script))]
+                case "gather-once":
+                    return gather_once(script, job)
+                case "side-by-side":
+                    return side_by_side(script, job, value)
+                case "careless":
+                    return careless(script, job, value)
         return value
 
     return script

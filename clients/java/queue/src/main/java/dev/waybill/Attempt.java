@@ -40,15 +40,15 @@ final class Attempt {
     } finally {
       job.leave();
     }
-    List<String> awaited = job.joins.awaited();
+    boolean isWaiting = job.waits.isMet();
     // After a stop, the server decides whether a late success counts.
-    if (outcome.isAck() && awaited.isEmpty()) {
+    if (outcome.isAck() && !isWaiting) {
       return outcome;
     }
     if (job.stopReason().isPresent()) {
       return Outcome.afterStop(job.stopReason().get());
     }
-    return awaited.isEmpty() ? outcome : Outcome.waitFor(awaited);
+    return isWaiting ? Outcome.waitFor(job.waits.unfinished()) : outcome;
   }
 
   private static Outcome leaveToOthers(Job job, String lack) {
@@ -59,7 +59,12 @@ final class Attempt {
 
   private Object surround(List<JobQueue.Hook> hooks, Callable<Object> handler) throws Exception {
     if (hooks.isEmpty()) {
-      return encode(handler.call());
+      try {
+        return encode(handler.call());
+      } finally {
+        // A hook that holds a transaction must see the wait that the handler has caught.
+        job.waits.throwIfMet();
+      }
     }
     Next next = new Next(() -> surround(hooks.subList(1, hooks.size()), handler));
     hooks.get(0).around(job, next);

@@ -8,6 +8,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
 
 /** One attempt of a job, as its handler sees it. Any thread may use it while the handler runs. */
@@ -19,7 +20,7 @@ public final class Job {
 
   final JobQueue queue;
   final JsonNode message;
-  final Joins joins = new Joins(this);
+  final Waits waits = new Waits();
   final OutputWriter output;
   private final Reports reports;
   private final List<Runnable> commits = new CopyOnWriteArrayList<>();
@@ -88,6 +89,7 @@ public final class Job {
 
   /** Stores a checkpoint, even after an interrupt. It then throws {@link Stopped} if it must. */
   public void save(Object value) {
+    waits.throwIfMet();
     synchronized (saving) {
       Checkpoint next = new Checkpoint(Json.text(value), checkpoint.state());
       commit();
@@ -144,8 +146,9 @@ public final class Job {
   }
 
   /**
-   * Runs children, and returns their results in order. Until all have ended, it throws {@link
-   * Snooze}, and the handler later runs again from its top.
+   * Runs children, and returns the result of each call. Until all have ended, it throws {@link
+   * Snooze}, and the handler later runs again from its top. It must then pass the same calls, in
+   * any order.
    *
    * @throws JobFailedException for the first child that has not succeeded
    */
@@ -153,9 +156,23 @@ public final class Job {
     return gatherSettled(name, calls).stream().map(Run::endedResult).toList();
   }
 
+  /**
+   * Like {@link #gatherSettled}, for a list that changes from run to run. Only the run that begins
+   * the join gets the calls from {@code maker}, and all must be calls of {@code function}.
+   */
+  public <A, R> List<Child<A, R>> gather(
+      String name, JobFunction<A, R> function, Callable<List<Call<R>>> maker) throws Exception {
+    return Join.gather(this, name, function, maker);
+  }
+
   /** Like {@link #gather}, but returns the ended children, whether or not they have succeeded. */
   public <R> List<Run<R>> gatherSettled(String name, List<Call<R>> calls) {
-    return joins.gather(Checks.name(name), calls);
+    return Join.gather(this, name, calls);
+  }
+
+  /** Returns whether a join has thrown {@link Snooze}, which is then the outcome of this run. */
+  public boolean awaitsChildren() {
+    return waits.isMet();
   }
 
   /** Makes the job's own work durable. As hooks end, the innermost goes first. */
@@ -167,12 +184,16 @@ public final class Job {
     return Optional.ofNullable(message.path("properties").path(name).textValue());
   }
 
-  /** Returns the property that marks a running job's send, for which a full queue has room. */
+  /**
+   * Returns the property that marks a running job's send, for which a full queue has room. Throws
+   * the wait that the job has met.
+   */
   static Map<String, String> nextDepth() {
     Job sender = CURRENT.get();
     if (sender == null) {
       return Map.of();
     }
+    sender.waits.throwIfMet();
     int depth = sender.message.path("properties").path(DEPTH).asInt();
     return Map.of(DEPTH, String.valueOf(Math.clamp(depth, 0, DEPTH_MAX - 1) + 1));
   }

@@ -1,5 +1,6 @@
 package dev.waybill;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import java.lang.reflect.Type;
 import java.util.Objects;
 import java.util.function.UnaryOperator;
@@ -18,7 +19,7 @@ public final class JobFunction<A, R> {
     R run(A arguments, Job job) throws Exception;
   }
 
-  private final JobQueue queue;
+  final JobQueue queue;
   private final String name;
   private final Type argumentsType;
   private final Class<R> resultType;
@@ -72,5 +73,16 @@ public final class JobFunction<A, R> {
   /** Returns an earlier job by its id, without a call to the server. */
   public Run<R> get(String id) {
     return new Run<>(queue.remote, resultType, Checks.id(id));
+  }
+
+  /** Reads the end of a child, which has the message of its call. */
+  Child<A, R> childOf(JsonNode end) {
+    Run<R> run = Run.ended(queue.remote, resultType, end);
+    if (!end.at("/message/tag").asText().equals(name)) {
+      String advice = "use a join for each function";
+      throw new Fail("child " + run.id() + " is no job of " + name + "; " + advice);
+    }
+    String body = end.at("/message/body").asText();
+    return new Child<>(argumentsType == Void.class ? null : Json.read(body, argumentsType), run);
   }
 }

@@ -20,6 +20,7 @@ import com.fasterxml.jackson.databind.module.SimpleModule;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.node.TextNode;
 import java.io.IOException;
+import java.lang.reflect.Type;
 import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -114,15 +115,19 @@ final class Json {
 
   /** Reads a result or a checkpoint. Fields that newer code has added to it are ignored. */
   static <T> T read(String text, Class<T> type) {
+    return read(text, (Type) type);
+  }
+
+  static <T> T read(String text, Type type) {
     JsonNode tree = tree(text);
     try {
       return MAPPER
-          .readerFor(type)
+          .readerFor(MAPPER.constructType(type))
           .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
           .readValue(tree.isTextual() ? text(tree) : text);
     } catch (IOException error) {
       throw new WaybillException(
-          "the stored value is no " + type.getName() + "; name the type that the job stores",
+          "the stored value is no " + type.getTypeName() + "; name the type that the job stores",
           error);
     }
   }

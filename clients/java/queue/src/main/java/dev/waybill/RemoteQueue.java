@@ -8,7 +8,7 @@ import java.util.List;
 /** The calls about one queue at one server. */
 final class RemoteQueue implements Batcher.Operation {
   /** The least {@code apiLevel} of a server that has all the calls and fields in this library. */
-  private static final int API_LEVEL = 1;
+  private static final int API_LEVEL = 2;
 
   /** A queue that sets none has that of its sidecar, which is this by default. */
   private static final long JOB_TIMEOUT_MS = 3 * 3_600_000;

@@ -70,6 +70,11 @@ final class JobTransactions implements SmartInstantiationAwareBeanPostProcessor 
         markTransaction();
       }
       throw error;
+    } finally {
+      // A method that has caught the wait of a join may have written on a false answer.
+      if (running.job().awaitsChildren()) {
+        markTransaction();
+      }
     }
   }
 
