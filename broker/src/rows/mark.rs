@@ -1,4 +1,4 @@
-//! The jobs of a group with results that have succeeded or were skipped, in keyspace `Meta`.
+//! The jobs that were skipped, or have succeeded in a group with results, in keyspace `Meta`.
 //!
 //! A *word* has one bit for each of 128 offsets, and a row stands for a run of equal words.
 //!

@@ -6,7 +6,7 @@ use waybill_ops::access::remoting::{READER, TOOLS_GROUP};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     Command, ConsumerData, JsonBody, PullMessageRequestHeader as PullHeader,
-    PullMessageResponseHeader, SubscriptionCheck,
+    PullMessageResponseHeader, SubscriptionCheck, SubscriptionData,
 };
 
 use super::conventions::shown;
@@ -26,6 +26,8 @@ struct Subscription {
     kind: Option<String>,
     expression: Option<String>,
     mode: PullMode,
+    /// The subscription of the member that has been connected longest, if it reads otherwise.
+    of_first_member: Option<Box<SubscriptionData>>,
 }
 
 pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
@@ -55,8 +57,11 @@ pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> Han
         |bit, value: i64| u64::try_from(value).ok().filter(|_| header.sys_flag & bit != 0);
     let wait_ms = flagged(PullHeader::SUSPEND, header.suspend_timeout_millis).unwrap_or(0);
     let bytes_max = header.max_msg_bytes.and_then(positive).unwrap_or(usize::MAX);
-    let filter = Filter::parse(subscription.kind.as_deref(), subscription.expression.as_deref())?
-        .for_reader(command.ext.get(READER), &header.topic);
+    let filter = Filter::parse(subscription.kind.as_deref(), subscription.expression.as_deref())?;
+    if let Some(first) = &subscription.of_first_member {
+        check_same_filter(&header, &filter.text(subscription.expression.as_deref()), first)?;
+    }
+    let filter = filter.for_reader(command.ext.get(READER), &header.topic);
     let pull = Pull {
         commit: flagged(PullHeader::COMMIT, header.commit_offset),
         group: header.consumer_group,
@@ -99,22 +104,59 @@ fn subscription(broker: &Broker, peer: &Peer, header: &PullHeader) -> Result<Sub
     let group = header.consumer_group.as_str();
     let mut clients = broker.clients();
     let mode = mode_of_pull(&mut clients, broker.now(), peer.connection, header);
-    if header.sys_flag & PullHeader::SUBSCRIPTION != 0 {
-        let (kind, expression) = (header.expression_type.clone(), header.subscription.clone());
-        return Ok(Subscription { kind, expression, mode });
+    let (kind, expression) = if header.sys_flag & PullHeader::SUBSCRIPTION != 0 {
+        (header.expression_type.clone(), header.subscription.clone())
+    } else {
+        let known =
+            clients.pull_subscription((group, &header.topic), peer.connection, header.sub_version);
+        let known = known.ok_or(response::SUBSCRIPTION_NOT_EXIST)?;
+        // An outdated filter would skip messages for good.
+        if known.sub_version < header.sub_version {
+            return Err(response::SUBSCRIPTION_NOT_LATEST);
+        }
+        (Some(known.expression_type.clone()), Some(known.sub_string.clone()))
+    };
+    let mut of_first_member = None;
+    if matches!(mode, PullMode::Follow | PullMode::Subscribe)
+        && let Some((connection, first)) = first_subscriber(&clients, group, &header.topic)
+        && connection != peer.connection
+        && expression.as_ref() != Some(&first.sub_string)
+    {
+        of_first_member = Some(Box::new(first.clone()));
     }
-    let known =
-        clients.pull_subscription((group, &header.topic), peer.connection, header.sub_version);
-    let known = known.ok_or(response::SUBSCRIPTION_NOT_EXIST)?;
-    // An outdated filter would skip messages for good.
-    if known.sub_version < header.sub_version {
-        return Err(response::SUBSCRIPTION_NOT_LATEST);
+    Ok(Subscription { kind, expression, mode, of_first_member })
+}
+
+/// Returns the oldest connection of a member that shares a topic's queues, and its subscription.
+fn first_subscriber<'a>(
+    clients: &'a Clients,
+    group: &'a str,
+    topic: &str,
+) -> Option<(u64, &'a SubscriptionData)> {
+    let mut sharing = clients.members(group).filter(|(_, member)| !is_broadcasting(member));
+    sharing.find_map(|(client, member)| Some((client.connection, subscription_of(member, topic)?)))
+}
+
+/// Refuses a second filter, whose commits would pass the messages that the first member wants.
+///
+/// In a rollout, the queues of the new members wait until the last old one has disconnected.
+fn check_same_filter(
+    pull: &PullHeader,
+    text: &str,
+    first: &SubscriptionData,
+) -> Result<(), BrokerError> {
+    let expression = Some(first.sub_string.as_str());
+    // A member with an invalid filter gets no messages, and must not keep the others from theirs.
+    let Ok(filter) = Filter::parse(Some(&first.expression_type), expression) else { return Ok(()) };
+    let first_text = filter.text(expression);
+    if first_text == text {
+        return Ok(());
     }
-    Ok(Subscription {
-        kind: Some(known.expression_type.clone()),
-        expression: Some(known.sub_string.clone()),
-        mode,
-    })
+    Err(BrokerError::IllegalFilter(format!(
+        "another member of group {} pulls {} with the filter {first_text:.200}; wait until it has \
+         left, or give each filter its own group",
+        pull.consumer_group, pull.topic
+    )))
 }
 
 /// Tells the kind of consumer from heartbeats. In doubt it is one that skips nothing.

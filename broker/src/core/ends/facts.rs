@@ -17,7 +17,7 @@ pub(in crate::core) enum End {
         /// Whether the job's note says so, which makes it count like a cancel.
         is_noted: bool,
     },
-    /// A reset, a filter or retention has moved a group with results past the job.
+    /// A reset, a filter or retention has moved the group past the job.
     Skipped,
     /// The job goes on at another broker.
     Transferred,

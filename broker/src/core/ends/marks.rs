@@ -1,4 +1,4 @@
-//! Records the successes and skips of a group with results, for as long as their messages last.
+//! Records a group's skips, and with results its successes, for as long as their messages last.
 //!
 //! Marks change under the lock of their ledger. They count only once the group is past the job, so
 //! a skip may enter the log ahead of the batch that moves the group.

@@ -47,7 +47,7 @@ impl Ledger {
                 let row = queue.get(taken.offset).filter(|row| row.is_exhausted(max_attempts));
                 let Some(row) = row else { continue };
                 match reader.examine_row(*id, taken.offset, row) {
-                    Verdict::Stop => {
+                    Verdict::Stop | Verdict::Left => {
                         // The batch is full, or nothing can be read now.
                         let next = if ended.dead.is_empty() { now + RETRY_MS } else { now };
                         ended.next_ms =

@@ -66,7 +66,7 @@ fn sweep_rows(
         }
         match reader.examine_row(args.queue, offset, row) {
             Verdict::Stop => return Some(offset),
-            Verdict::Deliver => {}
+            Verdict::Deliver | Verdict::Left => {}
             Verdict::Filtered | Verdict::Gone => {
                 if let Some((lease, _)) = queue.remove(offset) {
                     reader.dropped(args.queue, offset, &lease);

@@ -281,6 +281,12 @@ impl<'a> Picker<'a> {
         self.leases.push((id, offset, lease));
     }
 
+    /// Gives a message that this pick does not deliver the row in which it waits.
+    pub(super) fn defer(&mut self, id: u32, queue: &mut Queue, offset: u64, row: Lease) {
+        queue.put(offset, row);
+        self.changes.push(LedgerChange::Put(id, offset, row));
+    }
+
     /// Redelivers or ends an open row that is due. After a refusal, the row is unchanged.
     pub(in crate::core) fn offer_row(
         &mut self,
@@ -302,6 +308,11 @@ impl<'a> Picker<'a> {
         }
         match verdict {
             Verdict::Stop => return Err(Refusal::Queue),
+            Verdict::Left => {
+                // The reader bounds these. As steps, they would end every scan at the same row.
+                self.examined -= 1;
+                return Err(Refusal::Message);
+            }
             Verdict::Deliver if lease.is_exhausted(max_attempts) => {
                 self.reader.failed(self.now_ms, id, offset, &lease);
                 self.batch.dead.push(LeasedMessage::dead(id, offset, &lease, max_attempts));
@@ -355,6 +366,11 @@ impl<'a> Picker<'a> {
         match self.examine(id, offset) {
             Verdict::Stop => return Err(Refusal::Queue),
             Verdict::Filtered | Verdict::Gone => {}
+            Verdict::Left if queue.order().is_some() => {
+                self.examined -= 1;
+                return Err(Refusal::Message);
+            }
+            Verdict::Left => self.defer(id, queue, offset, Lease::DEFERRED),
             Verdict::Deliver => {
                 let order_group = queue.order().map(|_| lane.order_group);
                 self.lease(

@@ -318,7 +318,7 @@ fn scan(
     let end = end.min(from.saturating_add(args.scan_max));
     while next < end && offsets.len() < args.max {
         match examine(next) {
-            Verdict::Stop => break,
+            Verdict::Stop | Verdict::Left => break,
             Verdict::Deliver => offsets.push(next),
             Verdict::Filtered | Verdict::Gone => {}
         }

@@ -14,6 +14,8 @@ pub enum Verdict {
     Deliver,
     /// The message is filtered out, cancelled or expired, and so done without a delivery.
     Filtered,
+    /// The filter rejects the message, but another member of the group wants it. It stays open.
+    Left,
     /// Retention has dropped the message, which is therefore done.
     Gone,
     /// End the pop before this message: the response is full, or the store cannot supply it yet.

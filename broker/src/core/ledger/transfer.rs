@@ -154,7 +154,7 @@ impl TransferScan<'_> {
             return true;
         }
         match self.examine(offset) {
-            Verdict::Stop => return false,
+            Verdict::Stop | Verdict::Left => return false,
             Verdict::Deliver => self.lease(queue, offset, lease),
             Verdict::Filtered | Verdict::Gone => {
                 queue.remove(offset);
@@ -168,7 +168,7 @@ impl TransferScan<'_> {
         while queue.progress.next < queue.end && queue.unreleased_len() < self.args.rows_max {
             let offset = queue.progress.next;
             match self.examine(offset) {
-                Verdict::Stop => return,
+                Verdict::Stop | Verdict::Left => return,
                 Verdict::Filtered | Verdict::Gone => {}
                 Verdict::Deliver => {
                     let is_ordered = queue.order().is_some();

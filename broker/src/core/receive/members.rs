@@ -5,13 +5,12 @@ use tracing::{info, warn};
 use super::Receiver;
 use super::pop::request::Pop;
 use crate::core::state::candidates::ResolvedPop;
-use crate::core::state::filter::Filter;
 use crate::core::state::lite::check_plain;
 use crate::core::state::members::MemberPoll;
-use crate::core::state::subscriptions::text;
+use crate::error::BrokerError;
 
 impl Receiver {
-    /// Records a client's subscription, and logs when members start or stop differing.
+    /// Records a client and its topics, and logs when members start or stop differing.
     pub(in crate::core) fn note_subscription(&self, pop: &Pop, resolved: &ResolvedPop) {
         let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
             return;
@@ -32,26 +31,14 @@ impl Receiver {
                 info!(group, "all members of the group subscribe to the same topics again");
             }
         }
-        if let Filter::LimitedSql(_) = resolved.filter {
-            resolved.group_topic.filters.note_limited_reader();
-        }
-        let text = text(&resolved.filter, pop.expression.as_deref());
-        let Some((differ, filters)) =
-            resolved.group_topic.filters.record(self.state.now(), client, &text)
-        else {
-            return;
-        };
-        let topic = &resolved.topic.config.topic_name;
-        if differ {
-            warn!(
-                group,
-                topic,
-                ?filters,
-                "members of a group use different filters: each misses messages that another skips"
-            );
-        } else {
-            info!(group, topic, "all members of the group use the same filter again");
-        }
+    }
+
+    /// Records a pop's filter, so that the group's other members leave its messages to it.
+    pub(super) fn note_filter(&self, pop: &Pop, resolved: &ResolvedPop) -> Result<(), BrokerError> {
+        let ResolvedPop { filter, group_topic, .. } = resolved;
+        let client = pop.client_id.as_deref().unwrap_or_default();
+        let text = filter.text(pop.expression.as_deref());
+        group_topic.filters.record(self.state.now(), client, filter, &text)
     }
 
     /// Records a member whose group is paused, or whose topic does not exist.

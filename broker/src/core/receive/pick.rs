@@ -20,6 +20,7 @@ use crate::core::settle::expiry::expired_letters;
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::expired::ExpiredJobs;
 use crate::core::state::fairness::fairness;
+use crate::core::state::filter::Filter;
 use crate::core::state::lite::is_bound;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
@@ -91,6 +92,8 @@ pub(in crate::core) struct Pick {
     pub(super) is_backing_off: bool,
     /// Whether a suspect of another queue leaves the client's worker no room for a message.
     pub(super) is_worker_full: bool,
+    /// Whether messages wait that only a member with another filter wants.
+    pub(super) has_left_messages: bool,
     has_expired: bool,
     /// Covers the payloads and their copy in the answer, until a port charges that.
     _memory: Option<Charge>,
@@ -152,6 +155,13 @@ impl Receiver {
         if let (Some(epoch), Some(client)) = (demand.slot_epoch, demand.client) {
             self.limits.epochs.check(&group.config.group_name, client, epoch)?;
         }
+        if !matches!(resolved.filter, Filter::All) {
+            let now_ms = state.now();
+            reader.other_filters = group_topic.filters.others(now_ms, &resolved.filter, |client| {
+                let holder = state.holders.find(Some(client));
+                holder != 0 && ledger.of_holder(holder).any(|(.., lease)| lease.is_leased(now_ms))
+            });
+        }
         let mut rows = Batch::new();
         let mut request = self.pick_request(resolved, demand, fairness.is_some());
         request.holder_outside = holder_outside;
@@ -183,6 +193,7 @@ impl Receiver {
         if !reader.filtered.is_empty() {
             state.mark_each_skipped(group_topic, &reader.filtered);
         }
+        pick.has_left_messages = reader.has_left_messages();
         pick.now_ms = ledger.now_ms();
         if holder_outside.max < usize::MAX && demand.client.and_then(Siblings::of).is_some() {
             let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);

@@ -7,7 +7,6 @@ use tracing::info;
 use waybill_protocol::lite::{LiteGroup, expiration_minutes};
 
 use super::Retainer;
-use crate::core::ends::keeps_results;
 use crate::core::ledger::LITE_QUEUE;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::heads::{lite_queue, set_count};
@@ -185,7 +184,7 @@ impl Retainer {
         name: &str,
         head: Head,
     ) -> Result<(), BrokerError> {
-        for group in groups.iter().filter(|group| keeps_results(&group.config)) {
+        for group in groups {
             let Some(at) = self.state.find_group_topic(group.id, topic.id) else { continue };
             let Some(_ledger) = at.open_ledger() else { continue };
             self.state.store.admit(Admit::State)?;

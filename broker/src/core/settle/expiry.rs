@@ -102,7 +102,7 @@ impl Settler {
     ) -> Result<usize, BrokerError> {
         let state = &*self.state;
         let bytes_max = state.payload_bytes_max().min(limits::POP_MAX_BYTES);
-        let (all, wanted) = (Filter::All, of.filters.latest());
+        let all = Filter::All;
         let (mut from, mut ended) = (0, 0);
         let mut steps = 0;
         while steps < STEPS_MAX {
@@ -134,9 +134,10 @@ impl Settler {
                 let expired = reader.expired.take();
                 let mut dead =
                     expired.map_or_else(Vec::new, |it| expired_letters(of, &ledger, *it));
-                // A message that the group's filter rejects was never its job.
+                // A message that the group's filters reject was never its job.
                 let filtered = dead.extract_if(.., |it| {
-                    it.attempts == 0 && !wanted.matches(peek_properties(&it.payload).unwrap_or(""))
+                    it.attempts == 0
+                        && !of.filters.wants(peek_properties(&it.payload).unwrap_or(""))
                 });
                 let filtered = filtered.filter_map(|it| it.job).map(|it| (queue, it.offset));
                 state.mark_each_skipped(of, &Vec::from_iter(filtered));

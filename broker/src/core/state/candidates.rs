@@ -33,6 +33,10 @@ use waybill_store::{Entry, KeyHash, QueueKey, ReadAhead, Store, StoreError};
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
 /// Reading the messages between two that are this many offsets apart is cheaper than another read.
 const NEAR: u64 = 4;
+/// The messages of other members that one scan passes, since every scan meets them again.
+const LEFT_MAX: usize = 8_192;
+/// Such a message counts this many times if it must be read.
+const LEFT_READ_COST: usize = 8;
 
 /// A pop whose names are resolved.
 pub(in crate::core) struct ResolvedPop {
@@ -76,6 +80,10 @@ pub(in crate::core) struct LogCandidates<'a> {
     group_id: OnceLock<Option<u32>>,
     notes: OnceLock<Option<Arc<JobNotes>>>,
     filter: &'a Filter,
+    /// The filters of the group's other members, whose messages the scan leaves to them.
+    pub(in crate::core) other_filters: Vec<Arc<Filter>>,
+    /// The messages that it has left, as [`LEFT_MAX`] counts them.
+    left: usize,
     /// The queue that was examined last, and some of its entries.
     chunk: (u32, Vec<Entry>),
     /// Offsets of that queue that have no messages, since a repair has skipped them.
@@ -96,7 +104,7 @@ pub(in crate::core) struct LogCandidates<'a> {
     pub(in crate::core) expired: Option<Box<ExpiredJobs>>,
     /// The deliveries that this scan has replaced with another, or with a dead letter.
     pub(in crate::core) unacknowledged: Vec<(Job, Lease)>,
-    /// In a group with results, the jobs that the filter has rejected.
+    /// The jobs that no filter wants.
     pub(in crate::core) filtered: Vec<Job>,
 }
 
@@ -128,6 +136,8 @@ impl<'a> LogCandidates<'a> {
             group_id: OnceLock::new(),
             notes: OnceLock::new(),
             filter,
+            other_filters: Vec::new(),
+            left: 0,
             chunk: (0, Vec::new()),
             gap: 0..0,
             reader: ReadAhead::default(),
@@ -271,11 +281,32 @@ impl<'a> LogCandidates<'a> {
         None
     }
 
-    fn filter_out(&mut self, queue: u32, offset: u64) -> Verdict {
-        if self.state.notes.is_used() && self.notes().is_some_and(JobNotes::keeps_results) {
-            self.filtered.push((queue, offset));
+    pub(in crate::core) fn has_left_messages(&self) -> bool {
+        self.left > 0
+    }
+
+    /// Decides about a message that the filter rejects. `payload` is absent if its tag's hash did.
+    fn reject(
+        &mut self,
+        queue: u32,
+        entry: &Entry,
+        mut payload: Option<Bytes>,
+    ) -> Result<Verdict, StoreError> {
+        let is_condition =
+            |filter: &Arc<Filter>| matches!(**filter, Filter::Sql(_) | Filter::LimitedSql(_));
+        if payload.is_none() && self.other_filters.iter().any(is_condition) {
+            payload = self.payload(queue, entry.offset)?;
         }
-        Verdict::Filtered
+        let wants = |filter: &Arc<Filter>| match &payload {
+            Some(payload) => peek_properties(payload).is_ok_and(|raw| filter.matches(raw)),
+            None => filter.by_hash(entry.tag_hash) != Some(false),
+        };
+        if !self.other_filters.iter().any(wants) {
+            self.filtered.push((queue, entry.offset));
+            return Ok(Verdict::Filtered);
+        }
+        self.left += if payload.is_some() { LEFT_READ_COST } else { 1 };
+        Ok(if self.left > LEFT_MAX { Verdict::Stop } else { Verdict::Left })
     }
 
     fn judge(&mut self, queue: u32, offset: u64) -> Result<Verdict, StoreError> {
@@ -286,7 +317,7 @@ impl<'a> LogCandidates<'a> {
         };
         let by_hash = self.filter.by_hash(entry.tag_hash);
         if by_hash == Some(false) {
-            return Ok(self.filter_out(queue, offset));
+            return self.reject(queue, &entry, None);
         }
         let mut len = entry.len as usize;
         if self.state.notes.is_used() {
@@ -308,7 +339,7 @@ impl<'a> LogCandidates<'a> {
             self.reader.read(self.store, &entry, following.get(..more).unwrap_or_default())?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
         {
-            return Ok(self.filter_out(queue, offset));
+            return self.reject(queue, &entry, Some(payload));
         }
         if peek_sys_flag(&payload) & sys_flag::FOR_ONE_GROUP != 0
             && !is_job_of(self.group, &payload)

@@ -3,11 +3,15 @@
 //! The index stores a hash of each tag, so most non-matching messages are skipped without a read.
 //! Hashes can collide, so a matching hash is always confirmed against the tag itself.
 
+use std::borrow::Cow;
+
 use waybill_ops::access::remoting::Reader;
 use waybill_protocol::filter::Condition;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::message::{java_hash, properties};
 
 use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
 
 /// Maximum number of tags in one expression.
 const TAGS_MAX: usize = 1024;
@@ -79,6 +83,34 @@ impl Filter {
         }
     }
 
+    /// Refuses the filter in the group of a job queue, all of whose jobs must run.
+    pub(in crate::core) fn check_for(&self, group: &GroupInfo) -> Result<(), BrokerError> {
+        if matches!(self, Self::All) || !is_queue_group(&group.config.attributes) {
+            return Ok(());
+        }
+        Err(BrokerError::IllegalFilter(format!(
+            "{} is a job queue, and a filter would skip its other jobs; remove the filter, and give \
+             each kind of worker its own queue",
+            group.config.group_name
+        )))
+    }
+
+    /// Returns the canonical text of a filter with this `expression`: its tags sorted, each once.
+    pub(crate) fn text(&self, expression: Option<&str>) -> Cow<'static, str> {
+        match self {
+            Self::All => "*".into(),
+            Self::Tags(tags) => {
+                let mut tags: Vec<&str> = tags.iter().map(|(_, tag)| tag.as_str()).collect();
+                tags.sort_unstable();
+                tags.dedup();
+                tags.join("||").into()
+            }
+            Self::Sql(_) | Self::LimitedSql(_) => {
+                format!("SQL92: {}", expression.unwrap_or_default().trim()).into()
+            }
+        }
+    }
+
     /// Matches by tag hash alone. Returns `None` if the message must be read to decide.
     pub(crate) fn by_hash(&self, hash: u32) -> Option<bool> {
         match self {
@@ -135,6 +167,17 @@ mod tests {
         assert!(!filter.matches(""));
         assert_eq!(filter.by_hash(tag_hash(Some("D"))), Some(false));
         assert_eq!(filter.by_hash(tag_hash(None)), Some(false));
+    }
+
+    #[test]
+    fn filters_that_take_the_same_have_the_same_text() {
+        let of = |kind: &str, expression: &str| {
+            Filter::parse(Some(kind), Some(expression)).expect("parses").text(Some(expression))
+        };
+        assert_eq!(of("TAG", " B || A||B"), of("TAG", "A||B"));
+        assert_eq!(of("TAG", ""), of("SQL92", "*"));
+        assert_ne!(of("TAG", "A"), of("TAG", "B"));
+        assert_ne!(of("TAG", "a"), of("SQL92", "a = 1"));
     }
 
     #[test]

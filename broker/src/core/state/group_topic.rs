@@ -12,6 +12,7 @@ use waybill_protocol::internal::job_queue::is_queue_group;
 use super::health::WorkerHealth;
 use super::job_stats::JobStats;
 use super::lite::group_state::LiteState;
+use super::member_filters::MemberFilters;
 use super::subscriptions::Subscriptions;
 use super::waiters::Waiters;
 use crate::core::ends::JobNotes;
@@ -57,7 +58,7 @@ pub(crate) struct GroupTopic {
     /// Time of the last warning about a consumer that pulls from a job queue.
     pub(in crate::core) pull_logged_ms: AtomicI64,
     /// The filters that members of the group use on the topic.
-    pub(in crate::core) filters: Subscriptions,
+    pub(in crate::core) filters: MemberFilters,
     /// The topic lists that members subscribe to, shared by the whole group.
     pub(in crate::core) topics: Arc<Subscriptions>,
     /// Present if the group reads the lite topics of the topic.
@@ -91,7 +92,7 @@ impl GroupTopic {
             limit_timer: tokio::sync::Mutex::default(),
             limit_logged_ms: AtomicI64::new(i64::MIN),
             pull_logged_ms: AtomicI64::new(i64::MIN),
-            filters: Subscriptions::default(),
+            filters: MemberFilters::default(),
             lite: OnceLock::new(),
             topics,
             notes,
@@ -120,7 +121,8 @@ impl GroupTopic {
 
     /// Returns the members' filters if they differ.
     pub(in crate::core) fn differing_filters(&self, now_ms: i64) -> Vec<String> {
-        self.filters.differing(now_ms)
+        let filters = self.filters.now(now_ms);
+        if filters.len() > 1 { filters } else { Vec::new() }
     }
 }
 

@@ -9,7 +9,8 @@
 //! - `waiters`, `line`, `watchers`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `workers`, `drains`: consumers
+//! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `member_filters`, `workers`,
+//!   `drains`: consumers
 //! - `pools`, `exits`: the Deployments in which they run, and their containers that have failed
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`, `function_stats`, `function_table`, `counters`: outcomes and times
@@ -50,6 +51,7 @@ pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
 pub(crate) mod line;
 pub(crate) mod lite;
+pub(crate) mod member_filters;
 pub(crate) mod members;
 pub(crate) mod named;
 pub(crate) mod notes;

@@ -1,44 +1,36 @@
-//! Tracks the filters and topic lists that the members of a group use.
+//! Tracks the topic lists that the members of a group subscribe to.
 //!
-//! Members share messages, so one member's filter decides for all: with different filters, each
-//! misses the messages that another skips. With different topic lists, fewer members work on a
-//! topic than expected. Both cases are reported but not rejected.
-
-use std::borrow::Cow;
+//! With different lists, fewer members work on a topic than expected. That is reported.
 
 use parking_lot::Mutex;
 
-use super::filter::Filter;
-
-/// Maximum number of distinct filters tracked.
-const FILTERS_MAX: usize = 8;
-/// Time for which a filter stays in use after its last poll; longer than a poll waits.
+/// Maximum number of distinct lists tracked.
+const LISTS_MAX: usize = 8;
+/// Time for which a list stays in use after its last poll; longer than a poll waits.
 const REMEMBERED_MS: i64 = 60_000;
 /// Time for which a group counts as scaled after an autoscaler has asked about it.
 const SCALED_MS: i64 = 600_000;
-/// Clients tracked per filter. With two, the filter stays in use when one of them switches.
+/// Clients tracked per list. With two, the list stays in use when one of them switches.
 const CLIENTS_MAX: usize = 2;
-/// Filters and client ids are truncated to this length.
+/// Lists and client ids are truncated to this length.
 const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Debug)]
-struct FilterUsage {
-    filter: String,
-    /// The most recent clients with this filter, and their poll times.
+struct ListUsage {
+    list: String,
+    /// The most recent clients with this list, and their poll times.
     clients: Vec<(String, i64)>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    seen: Vec<FilterUsage>,
+    seen: Vec<ListUsage>,
     differ: bool,
-    /// Whether a user has filtered from whom parts of the messages may be hidden.
-    has_limited_reader: bool,
-    /// The time of an autoscaler's last question. Used only in the group-wide instance.
+    /// The time of an autoscaler's last question.
     scaled_ms: Option<i64>,
 }
 
-impl FilterUsage {
+impl ListUsage {
     fn note(&mut self, client: &str, now_ms: i64) {
         if let Some((_, at_ms)) = self.clients.iter_mut().find(|(known, _)| known == client) {
             *at_ms = now_ms;
@@ -54,33 +46,33 @@ impl FilterUsage {
     }
 }
 
-/// The filters on one topic, or the topic lists, that a group's members use.
+/// The topic lists that a group's members use.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Subscriptions(Mutex<State>);
 
 impl Subscriptions {
-    /// Records a poll. If the filters start or stop differing, returns that state and the filters.
+    /// Records a poll. If the lists start or stop differing, returns that state and the lists.
     pub(in crate::core) fn record(
         &self,
         now_ms: i64,
         client: &str,
-        filter: &str,
+        list: &str,
     ) -> Option<(bool, Vec<String>)> {
-        let (client, filter) = (truncate(client), truncate(filter));
+        let (client, list) = (truncate(client), truncate(list));
         let mut state = self.0.lock();
         let state = &mut *state;
         for seen in &mut state.seen {
-            // A client that switches filters must not count twice.
+            // A client that switches lists must not count twice.
             seen.clients.retain(|(known, at_ms)| {
-                is_fresh(*at_ms, now_ms) && (known != client || seen.filter == filter)
+                is_fresh(*at_ms, now_ms) && (known != client || seen.list == list)
             });
         }
-        state.seen.retain(|seen| !seen.clients.is_empty() || seen.filter == filter);
-        if let Some(seen) = state.seen.iter_mut().find(|seen| seen.filter == filter) {
+        state.seen.retain(|seen| !seen.clients.is_empty() || seen.list == list);
+        if let Some(seen) = state.seen.iter_mut().find(|seen| seen.list == list) {
             seen.note(client, now_ms);
-        } else if state.seen.len() < FILTERS_MAX {
-            state.seen.push(FilterUsage {
-                filter: filter.to_owned(),
+        } else if state.seen.len() < LISTS_MAX {
+            state.seen.push(ListUsage {
+                list: list.to_owned(),
                 clients: vec![(client.to_owned(), now_ms)],
             });
         }
@@ -88,12 +80,7 @@ impl Subscriptions {
         if std::mem::replace(&mut state.differ, differ) == differ {
             return None;
         }
-        Some((differ, state.seen.iter().map(|seen| seen.filter.clone()).collect()))
-    }
-
-    /// Records a filter whose text does not say what it matches.
-    pub(in crate::core) fn note_limited_reader(&self) {
-        self.0.lock().has_limited_reader = true;
+        Some((differ, state.seen.iter().map(|seen| seen.list.clone()).collect()))
     }
 
     /// Records an autoscaler's question.
@@ -106,48 +93,17 @@ impl Subscriptions {
         self.0.lock().scaled_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < SCALED_MS)
     }
 
-    /// Returns the filters in use.
+    /// Returns the lists in use.
     pub(in crate::core) fn now(&self, now_ms: i64) -> Vec<String> {
         let fresh =
-            |seen: &&FilterUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
-        self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()
+            |seen: &&ListUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
+        self.0.lock().seen.iter().filter(fresh).map(|seen| seen.list.clone()).collect()
     }
 
-    /// Returns the filter of the last polls, however old. In doubt, it matches every message.
-    pub(in crate::core) fn latest(&self) -> Filter {
-        let state = self.0.lock();
-        let [FilterUsage { filter, .. }] = state.seen.as_slice() else { return Filter::All };
-        // It may be truncated, at the start of a character.
-        if filter.len() + 4 > TEXT_BYTES_MAX || state.has_limited_reader {
-            return Filter::All;
-        }
-        let parsed = match filter.strip_prefix("SQL92: ") {
-            Some(condition) => Filter::parse(Some("SQL92"), Some(condition)),
-            None => Filter::parse(None, Some(filter)),
-        };
-        parsed.unwrap_or(Filter::All)
-    }
-
-    /// Returns the filters in use if there are several.
+    /// Returns the lists in use if there are several.
     pub(in crate::core) fn differing(&self, now_ms: i64) -> Vec<String> {
         let now = self.now(now_ms);
         if now.len() > 1 { now } else { Vec::new() }
-    }
-}
-
-/// Returns a filter's canonical text, with tags sorted and deduplicated.
-pub(in crate::core) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Cow<'a, str> {
-    match filter {
-        Filter::All => "*".into(),
-        Filter::Tags(tags) => {
-            let mut tags: Vec<&str> = tags.iter().map(|(_, tag)| tag.as_str()).collect();
-            tags.sort_unstable();
-            tags.dedup();
-            tags.join("||").into()
-        }
-        Filter::Sql(_) | Filter::LimitedSql(_) => {
-            format!("SQL92: {}", expression.unwrap_or_default().trim()).into()
-        }
     }
 }
 
@@ -167,12 +123,12 @@ pub(super) fn truncate(text: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn differ(filters: &[&str]) -> Option<(bool, Vec<String>)> {
-        Some((filters.len() > 1, filters.iter().map(|filter| (*filter).to_owned()).collect()))
+    fn differ(lists: &[&str]) -> Option<(bool, Vec<String>)> {
+        Some((lists.len() > 1, lists.iter().map(|list| (*list).to_owned()).collect()))
     }
 
     #[test]
-    fn two_members_with_different_filters_are_news_once() {
+    fn two_members_with_different_lists_are_news_once() {
         let group = Subscriptions::default();
         assert_eq!(group.record(0, "a", "A"), None);
         assert_eq!(group.record(1, "b", "A"), None);
@@ -188,8 +144,8 @@ mod tests {
     #[test]
     fn one_member_may_change_its_mind() {
         let group = Subscriptions::default();
-        for (now, filter) in ["A", "B", "C"].into_iter().enumerate() {
-            assert_eq!(group.record(now as i64, "a", filter), None);
+        for (now, list) in ["A", "B", "C"].into_iter().enumerate() {
+            assert_eq!(group.record(now as i64, "a", list), None);
         }
         assert_eq!(group.now(3), ["C"]);
     }
@@ -201,19 +157,7 @@ mod tests {
             group.record(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
         }
         let kept = group.now(0);
-        assert_eq!(kept.len(), FILTERS_MAX);
-        assert!(kept.iter().all(|filter| filter.len() <= TEXT_BYTES_MAX));
-    }
-
-    #[test]
-    fn filters_that_take_the_same_are_the_same() {
-        let of = |kind: &str, expression: &str| {
-            text(&Filter::parse(Some(kind), Some(expression)).expect("parses"), Some(expression))
-                .into_owned()
-        };
-        assert_eq!(of("TAG", " B || A||B"), of("TAG", "A||B"));
-        assert_eq!(of("TAG", ""), of("SQL92", "*"));
-        assert_ne!(of("TAG", "A"), of("TAG", "B"));
-        assert_ne!(of("TAG", "a"), of("SQL92", "a = 1"));
+        assert_eq!(kept.len(), LISTS_MAX);
+        assert!(kept.iter().all(|list| list.len() <= TEXT_BYTES_MAX));
     }
 }

@@ -1,10 +1,13 @@
 //! Filters, tested through the requests of a real broker.
 
+use crate::job_rules::group;
 use crate::support::{Got, Rig};
+use waybill_protocol::job::JobState;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, SendMessageRequestHeader,
+    SubscriptionGroupConfig,
 };
 
 async fn rig() -> Rig {
@@ -192,4 +195,105 @@ async fn members_with_different_filters_are_reported() {
         !metrics(&rig).contains("waybill_consumer_differing_filters{"),
         "the second asks no more"
     );
+}
+
+/// Longer than a filter stays in use after its last poll.
+const FORGOTTEN_MS: i64 = 121_000;
+
+async fn finish(rig: &Rig, client: &str, kind: &str, expression: &str) -> Vec<String> {
+    let mut ids = Vec::new();
+    loop {
+        let answer = rig.pop_raw(asked(rig, "g", client, kind, expression)).await;
+        if answer.code == response::POLLING_TIMEOUT {
+            return ids;
+        }
+        for got in rig.got(&answer) {
+            assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
+            ids.push(got.id());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_message_is_left_to_the_member_that_wants_it() {
+    let filters = [("TAG", "refunded"), ("SQL92", "TAGS = 'refunded'")];
+    for ((kind, refunds), is_fair) in filters.into_iter().zip([false, true]) {
+        let rig = rig().await;
+        if is_fair {
+            rig.group_with(group("g", &[("fairness.key", "tenant")])).await;
+        }
+        // Both have one name, as workers over HTTP on one host do.
+        finish(&rig, "host", kind, refunds).await;
+        for number in 0..9 {
+            let tag = ["refunded", "paid", "other"][number % 3];
+            rig.send_tagged("t", &number.to_string(), tag).await;
+        }
+        assert_eq!(finish(&rig, "host", "TAG", "paid").await, ["1", "4", "7"]);
+        assert_eq!(finish(&rig, "host", kind, refunds).await, ["0", "3", "6"]);
+        assert_eq!(finish(&rig, "host", "TAG", "*").await, [""; 0], "nobody wanted the rest");
+    }
+}
+
+#[tokio::test]
+async fn a_left_message_keeps_its_place_in_its_message_group() {
+    let rig = Rig::new();
+    rig.topic("t", 1).await;
+    rig.group_with(SubscriptionGroupConfig { consume_message_orderly: true, ..group("g", &[]) })
+        .await;
+    finish(&rig, "new", "TAG", "refunded").await;
+    for (id, tag, key) in [("1", "refunded", "a"), ("2", "paid", "a"), ("3", "paid", "b")] {
+        send_with(&rig, id, &[(properties::TAGS, tag), (properties::SHARDING_KEY, key)]).await;
+    }
+    assert_eq!(finish(&rig, "old", "TAG", "paid").await, ["3"]);
+    assert_eq!(finish(&rig, "new", "TAG", "refunded").await, ["1"]);
+    assert_eq!(finish(&rig, "old", "TAG", "paid").await, ["2"]);
+}
+
+#[tokio::test]
+async fn a_filter_lasts_while_its_member_works_and_ends_with_it() {
+    let rig = rig().await;
+    rig.send_tagged("t", "long", "refunded").await;
+    let receive = PopMessageRequestHeader {
+        invisible_time: 10 * FORGOTTEN_MS,
+        ..asked(&rig, "g", "old", "TAG", "refunded")
+    };
+    let long = rig.got(&rig.pop_raw(receive).await).remove(0);
+    rig.send_tagged("t", "left", "refunded").await;
+    rig.clock.advance(FORGOTTEN_MS);
+    let lag = |count| {
+        format!("rocketmq_consumer_lag_messages{{topic=\"t\",consumer_group=\"g\"}} {count}")
+    };
+    finish(&rig, "new", "TAG", "paid").await;
+    assert_eq!(rig.ack("g", "t", &long.handle).await, response::SUCCESS);
+    assert!(metrics(&rig).contains(&lag(1)));
+    rig.clock.advance(FORGOTTEN_MS);
+    finish(&rig, "new", "TAG", "paid").await;
+    assert!(metrics(&rig).contains(&lag(0)));
+}
+
+#[tokio::test]
+async fn a_job_queue_refuses_a_filter() {
+    let rig = Rig::new();
+    rig.ok(crate::schedules::create_queue(serde_json::json!({}))).await;
+    rig.send_tagged("q", "1", "encode").await;
+    let receive = |kind, expression| PopMessageRequestHeader {
+        topic: "q".into(),
+        ..asked(&rig, "q", "c", kind, expression)
+    };
+    for (kind, expression) in [("TAG", "resize"), ("SQL92", "a = 1")] {
+        let answer = rig.pop_raw(receive(kind, expression)).await;
+        assert_eq!(answer.code, response::SUBSCRIPTION_PARSE_FAILED);
+    }
+    assert_eq!(found(&rig, receive("TAG", "*")).await, ["1"]);
+}
+
+#[tokio::test]
+async fn a_skipped_job_has_failed_even_without_results() {
+    let rig = rig().await;
+    rig.send_tagged("t", "wanted", "paid").await;
+    rig.send_tagged("t", "skipped", "refunded").await;
+    finish(&rig, "c", "TAG", "paid").await;
+    let rig = rig.reopen();
+    assert_eq!(crate::jobs::record(&rig, "wanted").await.status.state, JobState::Finished);
+    assert_eq!(crate::jobs::record(&rig, "skipped").await.status.state, JobState::Failed);
 }

@@ -452,7 +452,7 @@ impl Oracle {
                 }
                 examined += 1;
                 match verdict(topic, id.0, id.1) {
-                    Verdict::Stop => return lost,
+                    Verdict::Stop | Verdict::Left => return lost,
                     Verdict::Deliver => lost.push(id),
                     Verdict::Filtered | Verdict::Gone => {}
                 }

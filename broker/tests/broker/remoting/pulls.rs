@@ -221,3 +221,20 @@ async fn custom_delay_levels_time_sends_and_retries() {
         comes_after(hours).await;
     }
 }
+
+#[tokio::test]
+async fn a_second_filter_is_refused_until_the_first_has_left() {
+    let rig = rig_with(0).await;
+    rig.send_tagged("t", "m", "a").await;
+    let [old, alike, new] = [1, 2, 3].map(|connection| Client::connect(&rig, connection));
+    for (client, id, tags) in [(&old, "c1", "a||b"), (&alike, "c2", "b || a"), (&new, "c3", "b")] {
+        client.heartbeat(id, "CONSUME_PASSIVELY", "CLUSTERING", tags).await;
+    }
+    let refused = new.call(pull(0, &[])).await;
+    assert!(refused.remark.unwrap().contains("with the filter a||b"));
+    assert_eq!(alike.pull(0).await, (SUCCESS, vec![0], 1));
+    old.leave().await;
+    alike.leave().await;
+    rig.send_tagged("t", "n", "b").await;
+    assert_eq!(new.pull(1).await, (SUCCESS, vec![1], 2));
+}

@@ -360,7 +360,9 @@ impl BrokerSearch {
             // A worker with a hundred queues must not pay for a hundred pops with each job.
             let trusts_watch = poll.rival.is_some_and(|rival| !rival.is_repeat);
             let is_due = poll.takes_turns || (request.attempt_id.is_some() && !may_hang());
-            is_first_round && ((is_due && !trusts_watch) || cannot_wait())
+            // A broker leaves messages only to the filters that it knows from pops.
+            let has_filter = || request.filter.expression != "*" && !may_hang();
+            is_first_round && ((is_due && !trusts_watch) || cannot_wait() || has_filter())
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));

@@ -91,10 +91,13 @@ impl Counts {
             true => "the group reads no topic yet\n".to_owned(),
             false => output::table(heading, rows),
         };
-        let differing = self.topics.iter().filter(|counts| !counts.differing_filters.is_empty()).map(|counts| {
-            let filters = counts.differing_filters.join(", ");
-            format!("\nmembers use different filters on {}, so each misses the messages that another skips: {filters}\n", counts.topic)
-        });
+        let differing =
+            self.topics.iter().filter(|counts| !counts.differing_filters.is_empty()).map(
+                |counts| {
+                    let filters = counts.differing_filters.join(", ");
+                    format!("\nmembers use different filters on {}: {filters}\n", counts.topic)
+                },
+            );
         let lists = match self.differing_topics.as_slice() {
             [] => String::new(),
             lists => format!(

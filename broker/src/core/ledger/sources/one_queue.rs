@@ -7,7 +7,7 @@ use crate::core::ledger::picker::{Permit, Picker, Refusal};
 use crate::core::ledger::queue::Queue;
 use crate::core::ledger::queue::lanes::LANES_MAX;
 use crate::core::ledger::reader::Verdict;
-use crate::core::ledger::types::{Lane, LaneId, Lease, LedgerChange, PropertyName};
+use crate::core::ledger::types::{Lane, LaneId, Lease, PropertyName};
 
 /// Beyond this many open rows, the blocked messages of a message group wait in a lane.
 const GROUP_ROWS_MAX: usize = 64;
@@ -54,7 +54,8 @@ pub(super) fn offer_unread(
         match picker.examine(id, offset) {
             Verdict::Stop => return Err(Refusal::Queue),
             Verdict::Filtered | Verdict::Gone => {}
-            Verdict::Deliver => lease_or_defer(picker, permit, id, queue, offset),
+            Verdict::Left => lease_or_defer(picker, None, id, queue, offset),
+            Verdict::Deliver => lease_or_defer(picker, Some(permit), id, queue, offset),
         }
         queue.progress.next += 1;
         queue.dirty = true;
@@ -62,9 +63,10 @@ pub(super) fn offer_unread(
     Ok(())
 }
 
+/// Without a permit, the message is for another member, and waits in any case.
 fn lease_or_defer(
     picker: &mut Picker<'_>,
-    permit: Permit,
+    permit: Option<Permit>,
     id: u32,
     queue: &mut Queue,
     offset: u64,
@@ -75,13 +77,15 @@ fn lease_or_defer(
         row = row.with_order_group(Some(group));
         if !picker.is_in_order(queue, row.order_group, Successor::Unread) {
             if !add_to_lane(picker, id, queue, offset, group) {
-                queue.put(offset, row);
-                picker.changes.push(LedgerChange::Put(id, offset, row));
+                picker.defer(id, queue, offset, row);
             }
             return picker.reader.discard(id, offset);
         }
     }
-    picker.lease(permit, id, queue, offset, &row);
+    match permit {
+        Some(permit) => picker.lease(permit, id, queue, offset, &row),
+        None => picker.defer(id, queue, offset, row),
+    }
 }
 
 /// Leaves a blocked message to its group's lane. Returns `false` if it should get a row.

@@ -219,7 +219,7 @@ impl<'a> LiteSource<'a> {
                 break;
             };
             match picker.examine(LITE_QUEUE, parent) {
-                Verdict::Stop => {
+                Verdict::Stop | Verdict::Left => {
                     stopped_at = Some(parent);
                     break;
                 }

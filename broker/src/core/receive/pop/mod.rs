@@ -40,7 +40,8 @@ const YIELD_MS: i64 = 50;
 const COUNT_VALID_MS: i64 = 2_000;
 /// The interval at which the poll of a draining or departed worker checks whether that has ended.
 const DRAIN_RECHECK_MS: i64 = 1_000;
-/// The same for a worker that backs off, which any success ends.
+/// The same for a worker that backs off, which any success ends, and for one that leaves messages
+/// to a member with another filter.
 const BACKOFF_RECHECK_MS: i64 = 100;
 
 /// Such a lease lasts until its write counts as an outage, so its pop needs no timer.
@@ -216,7 +217,7 @@ impl Poll for PopPoll<'_> {
         if pick.batch.is_left_to_others && scan.attempts == 0 {
             return Ok(Attempt::Again);
         }
-        if pick.is_backing_off || pick.is_worker_full {
+        if pick.is_backing_off || pick.is_worker_full || pick.has_left_messages {
             return Ok(self.stand_aside(BACKOFF_RECHECK_MS));
         }
         if resolved.group_topic.health.has_streaks()
@@ -276,6 +277,7 @@ impl<'a> PopPoll<'a> {
             };
             if let (Some(resolved), Mode::Lease) = (&self.resolved, mode) {
                 receiver.note_subscription(pop, resolved);
+                receiver.note_filter(pop, resolved)?;
             }
             return Ok(true);
         };

@@ -136,6 +136,7 @@ impl Receiver {
         }
         let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?
             .for_reader(pop.reader.as_deref(), &pop.topic);
+        filter.check_for(&group)?;
         let group_topic = self.state.open_group_topic(&group, &topic)?;
         Ok(ResolvedPop { group, topic, queues, filter, group_topic })
     }

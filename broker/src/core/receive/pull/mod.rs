@@ -218,6 +218,7 @@ impl Receiver {
                 let group = &pull.group;
                 return forbidden(format!("group {group} needs consumeBroadcastEnable"));
             }
+            pull.filter.check_for(&group)?;
         }
         let topic = match topic {
             Err(_) if self.state.future_topic(&pull.topic).is_some() => return Ok(None),
@@ -267,6 +268,10 @@ impl Receiver {
             }
             let awaited = ledger.awaits_pull(queue);
             let outcome = ledger.pull(&args, &mut source, &mut changes);
+            // A consumer that seeks keeps its own offsets, so its filter decides for nobody else.
+            if pull.mode != PullMode::Seek && !source.filtered.is_empty() {
+                self.state.mark_each_skipped(&group_topic, &source.filtered);
+            }
             if awaited && !ledger.awaits_pull(queue) {
                 let key = reset_key(group_topic.group, topic.id, queue);
                 self.state.store.clean_up(Keyspace::Meta, [key]);

@@ -1,4 +1,4 @@
-//! Tells the marks of a group with results which offsets it skips or replays.
+//! Tells the marks of a group which offsets it skips or replays.
 
 use std::ops::Range;
 
@@ -16,18 +16,13 @@ const PAGE: usize = 256;
 impl State {
     /// Records that a group passes these offsets without a worker's outcome.
     pub(in crate::core) fn mark_skipped(&self, of: &GroupTopic, scope: Scope, offsets: Range<u64>) {
-        if of.notes.keeps_results() {
-            of.notes.skip(scope, offsets);
-            self.submit_marks(&of.notes);
-        }
+        of.notes.skip(scope, offsets);
+        self.submit_marks(&of.notes);
     }
 
     /// Does the same for single jobs.
     #[cold]
     pub(in crate::core) fn mark_each_skipped(&self, of: &GroupTopic, jobs: &[Job]) {
-        if !of.notes.keeps_results() {
-            return;
-        }
         of.notes.skip_each(jobs);
         self.submit_marks(&of.notes);
     }
@@ -38,9 +33,7 @@ impl State {
             LedgerChange::Delete(queue, offset) => Some((*queue, *offset)),
             _ => None,
         });
-        if of.notes.keeps_results() {
-            self.mark_each_skipped(of, &Vec::from_iter(deleted));
-        }
+        self.mark_each_skipped(of, &Vec::from_iter(deleted));
     }
 
     /// Does the same for the jobs below `end` that have no row yet, before the ledger passes them.
@@ -50,9 +43,6 @@ impl State {
         ledger: &Ledger,
         (queue, end): Job,
     ) {
-        if !of.notes.keeps_results() {
-            return;
-        }
         let (mut first, next) = (ledger.first_unread(queue), ledger.next(queue).unwrap_or(0));
         // The jobs of lanes lie among ended ones, whose own records win if results were on.
         if first < next
