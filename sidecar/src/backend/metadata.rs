@@ -194,7 +194,12 @@ impl MessageService {
             None => self.inner.routes.cluster().await?.names(&self.inner.config.get().cluster_name),
         };
         let header = GetSubscriptionGroupConfigRequestHeader { group: group.to_owned() };
-        let request = Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header);
+        let mut request =
+            Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header);
+        if let Some(topic) = topic {
+            // A broker creates no group for the reader of a job queue.
+            request.ext.set("topic", topic);
+        }
         let subject = Subject { topic: topic.unwrap_or_default(), group, by_handle: false };
         self.first_answer(brokers.iter().map(String::as_str), subject.topic, &request, subject)
             .await

@@ -59,7 +59,9 @@ impl Receiver {
         cluster: Option<&ClusterView>,
     ) -> Result<BrokerLoad, BrokerError> {
         let mut load = BrokerLoad::default();
-        let Ok(group) = self.state.group_for_pop(&query.group).await else { return Ok(load) };
+        let Ok(group) = self.state.group_to_read(&query.group, &query.topic).await else {
+            return Ok(load);
+        };
         let mut own = None;
         if let Ok(topic) = self.state.topic(&query.topic) {
             let group_topic = self.state.open_group_topic(&group, &topic)?;

@@ -60,7 +60,7 @@ impl Retainer {
             let has_pins = keep != PinScope::Nothing || keeps_unfinished(&topic.config);
             let mut pins = if has_pins { self.pins_of(&topic, keep) } else { Pins::new() };
             self.pin_failed(&topic, &mut pins);
-            let readers = self.state.topic_queues(topic.id).group_topics();
+            let readers = self.state.keeping_groups(topic.id);
             let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
             for queue in 0..queues.cast_unsigned() {
                 let key = QueueKey { topic: topic.id, queue };
@@ -107,7 +107,7 @@ impl Retainer {
             (0..queues.cast_unsigned()).map(|queue| self.state.store.bounds(key(queue))).collect();
         let mut ends: Vec<_> = bounds.iter().map(|(_, next)| *next).collect();
         if arrivals == Arrivals::Unfinished {
-            let group_topics = self.state.topic_queues(topic.id).group_topics();
+            let group_topics = self.state.keeping_groups(topic.id);
             if group_topics.is_empty() {
                 return;
             }
@@ -143,7 +143,9 @@ impl Retainer {
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let kept = if keeps_unfinished(&topic.config) { queues.cast_unsigned() } else { 0 };
         let key = |queue| QueueKey { topic: topic.id, queue };
+        let keeping = self.state.keeping_groups(topic.id);
         for group_topic in self.state.topic_queues(topic.id).group_topics() {
+            let is_keeping = keeping.iter().any(|of| of.group == group_topic.group);
             let is_pinned = self.pinned_rows(&group_topic, self.state.now(), keep);
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for (queue, offset, lease) in ledger.iter() {
@@ -151,6 +153,9 @@ impl Retainer {
                 if is_pinned(queue, offset, lease) {
                     offsets.push(offset);
                 }
+            }
+            if !is_keeping {
+                continue;
             }
             for queue in 0..kept {
                 let from = &mut pins.entry(key(queue)).or_default().from;

@@ -110,6 +110,18 @@ impl State {
         }
     }
 
+    /// Like [`State::group_for_pop`], but a receive from a job queue creates no group.
+    pub(crate) async fn group_to_read(
+        &self,
+        name: &str,
+        topic: &str,
+    ) -> Result<Arc<GroupInfo>, BrokerError> {
+        match self.group(name) {
+            Err(_) if !self.catalog.is_job_queue(topic) => self.group_for_pop(name).await,
+            found => found,
+        }
+    }
+
     pub(in crate::core) fn submit_if_changed(&self, batch: Batch) -> Option<Commit> {
         (!batch.is_empty()).then(|| self.store.submit(batch))
     }

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use waybill_protocol::internal::job_queue::is_queue_topic;
+
 use super::State;
 use super::group_topic::GroupTopic;
 use super::queues::TopicQueues;
@@ -98,6 +100,19 @@ impl State {
         ledgers.insert((group.id, topic.id), Arc::clone(&fresh));
         self.topic_queues(topic.id).add_group_topic(Arc::clone(&fresh));
         Ok(fresh)
+    }
+
+    /// Returns the groups for whose sake a topic keeps its messages and their unique keys.
+    ///
+    /// In a job queue that is its own group alone, or one stray receive would fill the queue.
+    pub(in crate::core) fn keeping_groups(&self, topic: u32) -> Vec<Arc<GroupTopic>> {
+        let mut groups = self.topic_queues(topic).group_topics();
+        if let Some(topic) = self.catalog.topic_by_id(topic)
+            && is_queue_topic(&topic.config.attributes)
+        {
+            groups.retain(|of| of.group_name == topic.config.topic_name);
+        }
+        groups
     }
 
     /// Returns a group's state on each topic, in lock order.

@@ -99,7 +99,9 @@ pub(crate) async fn delete_all(broker: &Broker, command: &Command) -> HandlerRes
 pub(crate) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = command.header()?;
     job_queues::adopt_for_group(broker, &header.group).await?;
-    let group = broker.core().state.group_for_pop(&header.group).await?;
+    // A sidecar asks before a receive, and names the topic of that.
+    let topic = command.ext.get("topic").unwrap_or_default();
+    let group = broker.core().state.group_to_read(&header.group, topic).await?;
     Ok(ok_json(&group.config))
 }
 

@@ -1,6 +1,9 @@
 //! One job for a key until it has ended.
 
 use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::internal::job_queue::{
+    Definition, FIELDS, QueueRequest, Settings, UNIQUE_KEY,
+};
 use waybill_protocol::job::JobOutcome;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
@@ -128,4 +131,23 @@ async fn a_job_that_cannot_run_any_more_takes_the_place_of_no_other() {
         rig.clock.advance(1);
     }
     assert!(!send(&rig, "twin", &[KEY]).await);
+}
+
+#[tokio::test]
+async fn another_group_holds_neither_key_nor_space_of_a_job_queue() {
+    let rig = Rig::with(|config| config.auto_create_subscription_group = true);
+    let mut settings = Settings::default();
+    let limit = FIELDS.iter().find(|field| field.name == "maxUnfinished").unwrap();
+    settings.set(limit, &1.into()).unwrap();
+    let queue = Definition::new("t", &settings).unwrap();
+    rig.ok(QueueRequest::Complete(Box::new(queue)).command()).await;
+    let unknown = rig.pop_raw(rig.pop_command("typo", "t", 1, HOUR)).await;
+    assert_eq!(unknown.code, response::SUBSCRIPTION_GROUP_NOT_EXIST);
+    rig.group("stray").await;
+    assert!(rig.pop("stray", "t", 1, HOUR).await.is_empty());
+    for id in ["first", "second", "third"] {
+        assert!(send(&rig, id, &[(UNIQUE_KEY, "k")]).await);
+        assert_eq!(rig.drain_in_order("t", "t").await, [id]);
+        rig.clock.advance(HOUR);
+    }
 }

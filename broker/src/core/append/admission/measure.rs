@@ -116,7 +116,7 @@ impl Scanner<'_> {
 
     /// Measures each queue by its slowest group. Without a group, nothing is finished.
     async fn queued(&mut self) -> Result<Measurement, StoreError> {
-        let readers = self.state.topic_queues(self.topic.id).group_topics();
+        let readers = self.state.keeping_groups(self.topic.id);
         let count = self.topic.config.read_queue_nums.max(self.topic.config.write_queue_nums);
         let mut all = Measurement::default();
         for queue in 0..count.cast_unsigned() {
@@ -184,7 +184,7 @@ impl Scanner<'_> {
     /// Returns the size of the dead letters that the topic's groups pin.
     async fn failed_bytes(&mut self) -> Result<u64, StoreError> {
         let (state, mut bytes) = (self.state, 0);
-        for of in state.topic_queues(self.topic.id).group_topics() {
+        for of in state.keeping_groups(self.topic.id) {
             let group = state.catalog.group(&of.group_name);
             let letters = group
                 .and_then(|group| keep_failed_ms(&group.config.attributes))
@@ -203,7 +203,7 @@ impl Scanner<'_> {
     async fn result_bytes(&mut self) -> Result<u64, StoreError> {
         let state = self.state;
         let mut bytes = 0;
-        for of in state.topic_queues(self.topic.id).group_topics() {
+        for of in state.keeping_groups(self.topic.id) {
             let Some(group) = state.catalog.group(&of.group_name) else { continue };
             let Some(keep_ms) = KEEP_RESULTS.number(&group.config.attributes) else { continue };
             let Some(topic) = state.catalog.topic(&results::topic(&of.group_name)) else {

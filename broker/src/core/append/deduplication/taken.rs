@@ -49,7 +49,7 @@ impl Appender {
         max: usize,
     ) -> Result<(), BrokerError> {
         let state = &*self.state;
-        let readers = state.topic_queues(topic).group_topics();
+        let readers = state.keeping_groups(topic);
         let committed = readers.iter().map(|of| of.open_ledger()?.committed(queue)).min();
         let mut next = committed.flatten().unwrap_or(0);
         while keys.len() < max {

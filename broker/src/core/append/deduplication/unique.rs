@@ -91,7 +91,7 @@ impl Appender {
     }
 
     fn readers_of(&self, message: &StoredMessage, location: Location) -> Vec<Arc<GroupTopic>> {
-        let mut readers = self.state.topic_queues(location.queue().topic).group_topics();
+        let mut readers = self.state.keeping_groups(location.queue().topic);
         readers.retain(|of| only_group(message).is_none_or(|only| only == of.group_name));
         readers
     }

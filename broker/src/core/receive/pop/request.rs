@@ -126,7 +126,7 @@ impl Receiver {
                 )));
             }
         };
-        let group = self.state.group_for_pop(&pop.group).await?;
+        let group = self.state.group_to_read(&pop.group, &pop.topic).await?;
         if let Err(ban) = self.check_readable(Some(&group), None) {
             self.note_unserved_member(pop);
             return Err(refuse(ban));

@@ -187,7 +187,7 @@ impl Receiver {
         let now_ms = self.state.now();
         let wait_ms = i64::try_from(aligned(pull.wait, now_ms).as_millis()).unwrap_or(i64::MAX);
         if pull.mode != PullMode::Browse {
-            self.state.group_for_pop(&pull.group).await?;
+            self.state.group_to_read(&pull.group, &pull.topic).await?;
         }
         let empty = PullAnswer::default();
         let mut poll = PullPoll { receiver: self, pull, commit: pull.commit, fetches: 0, empty };

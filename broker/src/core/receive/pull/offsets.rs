@@ -68,7 +68,7 @@ impl Receiver {
     pub(crate) async fn start_at_end(&self, group: &str, name: &str) -> Result<(), BrokerError> {
         let topic = self.state.catalog.topic(name).filter(|_| !name.starts_with(RETRY_PREFIX));
         let Some(topic) = topic else { return Ok(()) };
-        let group = self.state.group_for_pop(group).await?;
+        let group = self.state.group_to_read(group, name).await?;
         crate::core::state::lite::check_plain(&group, name)?;
         self.state.store.admit(Admit::State)?;
         let group_topic = self.state.open_group_topic(&group, &topic)?;
