@@ -57,7 +57,7 @@ pub(crate) struct Outcomes {
     pub(crate) sent: u64,
     /// An unfinished job had the unique key.
     pub(crate) overlapped: u64,
-    /// The job was cancelled for lack of a free worker. The skipped times of an outage count as one.
+    /// The job was cancelled for lack of a worker. The skipped times of an outage count as one.
     pub(crate) missed: u64,
 }
 

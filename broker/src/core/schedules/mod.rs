@@ -89,7 +89,19 @@ impl Schedules {
             return i64::MAX;
         }
         let reader = self.state.group_topic_by_name(queue, queue).ok().flatten();
-        reader.map_or(i64::MIN, |reader| reader.room_ms.load(Ordering::Relaxed))
+        reader.map_or(i64::MIN, |reader| reader.asked_ms.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether a queue that is not paused has a worker, even one too busy to ask for jobs.
+    pub(crate) fn has_worker(&self, queue: &str) -> bool {
+        if !self.state.catalog.group(queue).is_some_and(|group| group.config.consume_enable) {
+            return false;
+        }
+        let now_ms = self.state.now();
+        let reader = self.state.group_topic_by_name(queue, queue).ok().flatten();
+        // A worker without a session is known only by its leases.
+        let leases = reader.and_then(|reader| Some(reader.open_ledger()?.leases(now_ms)));
+        leases.is_some_and(|count| count > 0) || self.state.members.lock().has_reported(queue)
     }
 
     /// Adds the schedules to a drain report as delayed messages, which every operator waits for.

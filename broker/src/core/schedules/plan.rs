@@ -7,7 +7,7 @@ use crate::rows::schedule::ScheduleRow;
 
 /// The most times that `missed: all` catches up.
 const MISSED_MAX: usize = 100;
-/// With `missed: none`, no job begins later than this for lack of a broker or of a free worker.
+/// With `missed: none`, no job begins later than this for lack of a broker or of a worker.
 const ON_TIME_MS: i64 = 5 * 60_000;
 /// A clock that goes back by more was wrong, and a schedule does not wait for it to catch up.
 pub(crate) const CORRECTION_MS: i64 = 3 * 3_600_000;
@@ -93,9 +93,9 @@ pub(crate) fn due(calendar: &Calendar, missed: Missed, after_ms: i64, now_ms: i6
 
 /// Decides the work of a schedule, with at most `jobs_max` jobs. The rest stays due.
 ///
-/// A queue without a free worker still gets its job, which wakes or grows its pool. But a week like
-/// that must not leave a week of jobs, so `missed` also applies to the times since `room_ms`, when a
-/// worker last had room for any job. Earlier jobs keep their places, or a backlog would starve them.
+/// A queue without a worker still gets its job, which wakes its pool. But a week like that must not
+/// leave a week of jobs, so `missed` also applies to the times since `room_ms`, when the queue last
+/// had a worker. Earlier jobs keep their places, however busy the workers are.
 pub(crate) fn fire(
     mut row: ScheduleRow,
     calendar: &Calendar,

@@ -1,7 +1,8 @@
 //! When workers last had room for the jobs of one queue's schedules, as the store has it. Pure.
 //!
-//! A job keeps its place once a worker has had room, also through a restart. A receive records that
-//! only in memory, so the date is stored while a job waits for it, at most once a minute.
+//! A worker has room when it asks for a job, even if a limit keeps that back. A job then keeps its
+//! place, also through a restart. A receive records that only in memory,
+//! so the date is stored while a job waits for it, at most once a minute.
 
 use std::collections::BTreeMap;
 

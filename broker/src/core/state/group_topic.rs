@@ -48,9 +48,8 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) waiters: Arc<Waiters>,
     /// The earliest deadline for which a waiting poll has set a timer, in lease time.
     pub(in crate::core) armed_ms: AtomicI64,
-    /// The latest date at which a consumer asked for a job, and no limit of the whole group kept it
-    /// from getting one.
-    pub(in crate::core) room_ms: AtomicI64,
+    /// The latest date at which a consumer asked for a job.
+    pub(in crate::core) asked_ms: AtomicI64,
     /// Locked by the one poll that sets a timer while the group is at a limit.
     pub(in crate::core) limit_timer: tokio::sync::Mutex<()>,
     /// Time of the last warning about the in-flight limit.
@@ -88,7 +87,7 @@ impl GroupTopic {
             health: WorkerHealth::default(),
             waiters: Arc::default(),
             armed_ms: AtomicI64::new(i64::MAX),
-            room_ms: AtomicI64::new(i64::MIN),
+            asked_ms: AtomicI64::new(i64::MIN),
             limit_timer: tokio::sync::Mutex::default(),
             limit_logged_ms: AtomicI64::new(i64::MIN),
             pull_logged_ms: AtomicI64::new(i64::MIN),

@@ -102,7 +102,10 @@ impl Round {
                 Box::pin(old_ticks::plain_until_ms(queue, name, &row, &calendar, now_ms)).await;
             row.plain_until_ms = row.plain_until_ms.max(until_ms);
         }
-        let room_ms = self.targets.room_ms(queue, &row.definition).await?;
+        let mut room_ms = self.targets.room_ms(queue, &row.definition).await?;
+        if self.targets.find(queue, &row.definition).await?.has_worker {
+            room_ms = i64::MAX;
+        }
         let firing = plan::fire(row, &calendar, room_ms, (bytes_max / bytes).max(1), now_ms);
         let mut jobs = Vec::new();
         for time in &firing.times {

@@ -19,12 +19,19 @@ pub(super) struct Target {
     pub(super) group: SubscriptionGroupConfig,
     /// See [`jobs::seen_room_ms`].
     seen_room_ms: Option<i64>,
+    /// Whether it has a worker now, however busy.
+    #[serde(default)]
+    pub(super) has_worker: bool,
 }
 
 impl Target {
     pub(super) fn here(broker: &Broker, name: &str) -> Option<Self> {
         let group = broker.core().state.catalog().group(name)?;
-        Some(Self { group: group.config.clone(), seen_room_ms: jobs::seen_room_ms(broker, name) })
+        Some(Self {
+            group: group.config.clone(),
+            seen_room_ms: jobs::seen_room_ms(broker, name),
+            has_worker: broker.core().schedules.has_worker(name),
+        })
     }
 }
 

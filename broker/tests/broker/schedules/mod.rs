@@ -181,19 +181,16 @@ async fn without_workers_the_jobs_do_not_pile_up() {
 }
 
 #[tokio::test]
-async fn missed_applies_while_the_only_slot_is_taken() {
-    let rig = Rig::new();
-    rig.ok(create_queue(serde_json::json!({ "concurrencyLimit": 1 }))).await;
+async fn no_job_is_cancelled_while_the_workers_are_busy() {
+    let rig = rig().await;
     rig.send("q", "long").await;
     assert_eq!(rig.pop("q", "q", 1, DAY_MS / 4).await.len(), 1);
     ask(&rig, put("latest", minutely(Missed::Latest))).await;
     ask(&rig, put("none", minutely(Missed::None))).await;
-    for _ in 0..4 {
+    for _ in 0..7 {
         pass(&rig, MINUTE_MS).await;
-        rig.pop_raw(rig.pop_command("q", "q", 1, DAY_MS / 4)).await;
     }
-    let missed = metric(&rig, "waybill_schedule_times_total{topic=\"q\",outcome=\"missed\"}");
-    assert_eq!(missed, 6.0);
+    assert_eq!(work(&rig).await.len(), 14);
 }
 
 #[tokio::test]

@@ -182,8 +182,8 @@ impl Poll for PopPoll<'_> {
             }
         }
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
-        if mode == Mode::Lease && has_room(&pick.batch) {
-            resolved.group_topic.room_ms.store(receiver.state.date(), Ordering::Relaxed);
+        if mode == Mode::Lease {
+            resolved.group_topic.asked_ms.store(receiver.state.date(), Ordering::Relaxed);
         }
         if !pick.batch.messages.is_empty() {
             resolved.group_topic.waiters.watchers.record_delivery(pop.watcher, pick.batch.rest);
@@ -401,16 +401,6 @@ impl<'a> PopPoll<'a> {
         let group_topic = Arc::clone(&resolved.group_topic);
         Wakeup::Group(GroupWakeup { group_topic, role, lite_member })
     }
-}
-
-/// Returns whether a pop has got a job, or would get one that has no tenant and no order key.
-fn has_room(batch: &LeasedBatch) -> bool {
-    !batch.messages.is_empty()
-        || !batch.is_group_limited
-        || matches!(
-            batch.blocked,
-            Some(Blocked::TenantHeld { .. } | Blocked::KeyLeases { .. } | Blocked::KeyRate)
-        )
 }
 
 /// Limits the receive of a failing worker. A repeated receive still gets its lost messages.

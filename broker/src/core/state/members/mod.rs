@@ -88,6 +88,11 @@ impl MemberTable {
         readers
     }
 
+    /// Returns whether a sidecar lists a member of a group.
+    pub(in crate::core) fn has_reported(&self, group: &str) -> bool {
+        !self.reported.id_hashes(group, 1).is_empty()
+    }
+
     /// Returns whether a group has any member but `client`, which is empty for a remoting consumer.
     pub(in crate::core) fn has_other(&self, now_ms: i64, group: &str, client: &str) -> bool {
         self.reported.has_other(group, client) || self.inferred.has_other(now_ms, group, client)
