@@ -104,8 +104,14 @@ impl Calendar {
     fn next_shown(&self, mut after: Timestamp) -> Option<Timestamp> {
         let mut offset = self.zone.to_offset(after);
         let mut transitions = self.zone.following(after);
+        let mut searched = DateTime::MIN..DateTime::MIN;
         for _ in 0..TRANSITIONS_MAX {
-            let time = offset.to_timestamp(self.next_on_clock(offset.to_datetime(after))?).ok()?;
+            let shown = offset.to_datetime(after);
+            // A date may be decades away, and must not be sought again at each change on the way.
+            if !searched.contains(&shown) {
+                searched = shown..self.next_on_clock(shown)?;
+            }
+            let time = offset.to_timestamp(searched.end).ok()?;
             let Some(change) = transitions.next().filter(|change| change.timestamp() <= time)
             else {
                 return Some(time);
@@ -266,6 +272,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_date_that_is_decades_away_is_found_across_all_changes_of_the_clocks() {
+        let calendar = Calendar::new("* * 29 2 +1", "Europe/Berlin").unwrap();
+        let next = calendar.next(read_time("2027-01-15T08:00:00Z").unwrap());
+        assert_eq!(next.map(time_text).as_deref(), Some("2044-02-28T23:00:00Z"));
     }
 
     #[test]

@@ -63,6 +63,7 @@ pub(super) async fn apply(
     }
     for schedule in &list.schedules {
         state_one(queue, list, schedule, &mut answer).await?;
+        tokio::task::coop::consume_budget().await;
     }
     let mut absent = queue.table.index().declared_by(list.owner);
     absent.retain(|name| !names.contains(&**name));
