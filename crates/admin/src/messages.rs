@@ -137,8 +137,8 @@ pub struct Redrive<'a> {
     pub group: &'a str,
     /// The queue and offset at which to start.
     pub from: (u32, u64),
-    /// The latest time of death.
-    pub until: Option<i64>,
+    /// The offset from which dead letters are too new.
+    pub end: Option<u64>,
     /// The most dead letters to move.
     pub max: Option<u64>,
     /// Only these messages, unless it is empty.
@@ -148,11 +148,11 @@ pub struct Redrive<'a> {
 }
 
 impl Redrive<'_> {
-    /// Selects the rest after a page that took `taken` dead letters at the broker's time `now`.
+    /// Selects the rest after a page that took `taken` dead letters, of those before `end`.
     /// Returns whether there is a rest.
-    pub fn advance(&mut self, now: i64, next: Option<(u32, u64)>, taken: usize) -> bool {
+    pub fn advance(&mut self, end: Option<u64>, next: Option<(u32, u64)>, taken: usize) -> bool {
         // Without an end, a group that keeps failing would keep the walk going.
-        self.until = self.until.or(Some(now));
+        self.end = self.end.or(end);
         self.max = self.max.map(|max| max.saturating_sub(taken as u64));
         let Some(next) = next.filter(|next| *next > self.from) else { return false };
         self.from = next;
@@ -180,7 +180,7 @@ fn select(code: i32, redrive: Redrive<'_>) -> Command {
         ("consumerGroup", field(redrive.group)),
         ("queueId", field(redrive.from.0)),
         ("offset", field(redrive.from.1)),
-        ("storedUntil", redrive.until.and_then(field)),
+        ("end", redrive.end.and_then(field)),
         ("max", redrive.max.and_then(field)),
         ("dryRun", field(true).filter(|_| redrive.dry_run)),
     ];

@@ -37,7 +37,8 @@ impl Manager {
             self.state.topic(topic)?;
             wanted = Some((topic.as_str(), Conditions::new(filter, &group)?));
         }
-        let mut page = DeadLetterPage { now: self.state.date(), ..DeadLetterPage::default() };
+        let end = Some(self.letters_end(&selection.group));
+        let mut page = DeadLetterPage { end, ..DeadLetterPage::default() };
         let Some(dead) = self.state.catalog.topic(&dlq_topic(&selection.group)) else {
             return Ok(page);
         };
@@ -101,8 +102,7 @@ impl Manager {
                         return Ok(Some((queue, entry.offset)));
                     }
                     (at, scanned) = (entry.offset + 1, scanned + 1);
-                    let is_late =
-                        selection.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
+                    let is_late = selection.is_too_young(queue, entry.offset);
                     let is_timely =
                         wanted.is_none_or(|(_, jobs)| jobs.matches_time(entry.store_time_ms));
                     if is_late || !is_timely || self.state.redrive_marks.has(key, entry.offset) {

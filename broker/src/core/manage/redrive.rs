@@ -41,8 +41,9 @@ pub struct Redrive {
     pub ids: HashSet<String>,
     /// Queue and offset in the dead-letter topic at which to resume.
     pub from: (u32, u64),
-    /// Latest store time, in milliseconds since 1970. Keeps messages that fail again from looping.
-    pub stored_until_ms: Option<i64>,
+    /// The [end of the dead letters](Manager::letters_end) at the first page. It keeps messages
+    /// that fail again from looping. A time would not do, since the clock may have gone back.
+    pub end: Option<u64>,
     /// Maximum number of messages.
     pub max: usize,
     /// Report the selection without moving anything.
@@ -114,6 +115,12 @@ pub(crate) fn key_taken_by(id: &str) -> String {
 }
 
 impl Manager {
+    /// Returns the offset that a group's next dead letter will have.
+    pub(crate) fn letters_end(&self, group: &str) -> u64 {
+        let dead = self.state.catalog.topic(&dlq_topic(group));
+        dead.map_or(0, |dead| self.state.store.bounds(QueueKey { topic: dead.id, queue: 0 }).1)
+    }
+
     /// Selects the dead letters to redrive, up to the limits of one request.
     pub(crate) async fn plan_redrive(&self, redrive: &Redrive) -> Result<RedrivePlan, BrokerError> {
         let group = self.state.group(&redrive.group)?;
@@ -137,7 +144,7 @@ impl Manager {
         let mut fetches = 0;
         loop {
             let mut plan = RedrivePlan::default();
-            plan.answer.now = self.state.date();
+            plan.answer.end = Some(self.letters_end(&redrive.group));
             plan.dead = self.state.catalog.topic(&dlq_topic(&redrive.group));
             let Some(dead) = &plan.dead else { return Ok(plan) };
             match self.dead_letters_for(redrive, wanted.as_ref(), dead, &mut plan.answer) {
@@ -226,8 +233,7 @@ impl Manager {
                     }
                     at = entry.offset + 1;
                     answer.looked_at += 1;
-                    let too_young =
-                        redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
+                    let too_young = redrive.is_too_young(queue, entry.offset);
                     let is_timely =
                         wanted.is_none_or(|jobs| jobs.conditions.matches_time(entry.store_time_ms));
                     if too_young || !is_timely || self.state.redrive_marks.has(key, entry.offset) {
@@ -420,6 +426,11 @@ impl Manager {
 }
 
 impl Redrive {
+    /// The broker writes all dead letters to the first queue of their topic.
+    pub(super) fn is_too_young(&self, queue: u32, offset: u64) -> bool {
+        queue == 0 && self.end.is_some_and(|end| offset >= end)
+    }
+
     fn wants(&self, letter: &RedrivenMessage) -> bool {
         self.ids.is_empty() || self.ids.contains(&letter.message_id)
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use waybill_protocol::internal::schedules::{Definition, Owner};
 
+use super::plan::CORRECTION_MS;
 use super::rooms::Rooms;
 use super::workers::{LIST_GAP_MS, Workers};
 use crate::rows::schedule::Role;
@@ -82,6 +83,8 @@ pub(crate) struct Index {
     doubts: BTreeMap<String, Doubt>,
     bytes: usize,
     paused: usize,
+    /// The latest date that the clock has shown since it last went back.
+    latest_date_ms: i64,
 }
 
 impl Index {
@@ -159,8 +162,13 @@ impl Index {
         due.take(max).map(|(_, name)| Arc::clone(name)).collect()
     }
 
-    /// Gives every schedule work now, so that each finds its next time again.
-    pub(crate) fn wake_all(&mut self, now_ms: i64) {
+    /// Gives every schedule work if the clock has gone back, so that each finds its next time again.
+    pub(crate) fn follow_clock(&mut self, now_ms: i64) {
+        if now_ms >= self.latest_date_ms - CORRECTION_MS {
+            self.latest_date_ms = self.latest_date_ms.max(now_ms);
+            return;
+        }
+        self.latest_date_ms = now_ms;
         for name in self.names(None, usize::MAX) {
             if let Some(entry) = self.get(&name) {
                 self.insert(&name, Entry { wake_ms: Some(now_ms), ..entry });

@@ -9,8 +9,9 @@ use crate::rows::schedule::ScheduleRow;
 const MISSED_MAX: usize = 100;
 /// With `missed: none`, no job begins later than this for lack of a broker or of a worker.
 const ON_TIME_MS: i64 = 5 * 60_000;
-/// A clock that goes back by more was wrong, and a schedule does not wait for it to catch up.
-pub(crate) const CORRECTION_MS: i64 = 3 * 3_600_000;
+/// A clock that goes back by more was wrong, and a schedule does not wait for it to catch up. A
+/// time that comes twice has one id, so its second job is recognised as a repeat.
+pub(super) const CORRECTION_MS: i64 = 60_000;
 
 /// What a schedule does now.
 pub(crate) struct Firing {
@@ -75,11 +76,6 @@ pub(crate) fn wake_ms(row: &ScheduleRow, calendar: &Calendar, now_ms: i64) -> Op
     let next_ms = if row.paused { None } else { calendar.next(row.after_ms) };
     let oldest = if row.definition.missed == Missed::None { row.unattended.first() } else { None };
     next_ms.into_iter().chain(oldest.map(|time| too_late_ms(row, *time))).min()
-}
-
-/// Returns whether a clock that was ahead has already dealt with the schedule's next time.
-pub(crate) fn awaits_clock(after_ms: i64, calendar: &Calendar, now_ms: i64) -> bool {
-    after_ms > now_ms && calendar.next(now_ms).is_some_and(|next_ms| next_ms <= after_ms)
 }
 
 /// Returns the times after `after_ms` and up to `now_ms` that get a job.

@@ -63,6 +63,7 @@ impl Table {
         } else {
             let row: ScheduleRow = serde_json::from_slice(value).map_err(unreadable)?;
             self.index().rooms.note(&row);
+            self.index().follow_clock(self.state.date());
             let entry = self.entry(&row, value.len(), 0, calendars);
             self.index().insert(name, entry);
         }
@@ -95,6 +96,7 @@ impl Table {
         let mut bytes = 0;
         // A reader that sees an entry must find its batch submitted.
         let mut index = self.index();
+        index.follow_clock(self.state.date());
         for (name, row) in changes {
             let key = schedule::key(self.topic, name.as_ref());
             bytes += key.len();

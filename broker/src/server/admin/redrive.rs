@@ -29,16 +29,16 @@ fn select_jobs(
         let reason = "a failed job is not selected by its offset; name it by its id or key";
         return Err(BrokerError::InvalidParameter(reason.into()));
     }
-    // A redrive is bounded by the time of its first page, which takes the place of the log's end.
+    // The end of the dead letters at the first page takes the place of the log's end.
     let start = SelectionCursor {
-        log_end: broker.core().state.date().unsigned_abs(),
+        log_end: broker.core().manage.letters_end(group),
         ..SelectionCursor::default()
     };
     let from = filter.selection.from.clone().unwrap_or(start);
     let selection = Redrive {
         group: group.to_owned(),
         from: (from.queue, from.offset),
-        stored_until_ms: Some(from.log_end.cast_signed()),
+        end: Some(from.log_end),
         max: usize::MAX,
         dry_run: filter.selection.dry_run,
         jobs: Some((topic.to_owned(), filter)),
@@ -155,7 +155,7 @@ fn selection(command: &Command) -> Result<Redrive, BrokerError> {
             optional_number(command, "queueId")?.unwrap_or(0),
             optional_number(command, "offset")?.unwrap_or(0),
         ),
-        stored_until_ms: optional_number(command, "storedUntil")?,
+        end: optional_number(command, "end")?,
         max: optional_number(command, "max")?.unwrap_or(usize::MAX),
         dry_run: is_dry_run(command)?,
         jobs: None,

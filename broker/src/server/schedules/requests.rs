@@ -16,7 +16,7 @@ use waybill_store::Admit;
 use super::fire::ABANDONED;
 use super::targets::Targets;
 use super::{Queue, Rejection, declare, jobs};
-use crate::core::schedules::calendar::{Calendar, Calendars, time_text};
+use crate::core::schedules::calendar::{Calendar, Calendars};
 use crate::core::schedules::{plan, template};
 use crate::limits;
 use crate::rows::schedule::ScheduleRow;
@@ -289,13 +289,6 @@ fn view(queue: &Queue<'_>, name: &str, row: ScheduleRow, calendars: &mut Calenda
         error = Some(ABANDONED.to_owned());
     } else if !paused && let Ok(calendar) = calendars.get(&definition.cron, &definition.timezone) {
         next.extend(calendar.times(after_ms).take(NEXT_TIMES));
-        if plan::awaits_clock(after_ms, &calendar, queue.date()) {
-            error = Some(format!(
-                "the broker's clock has gone back from {}; the schedule waits for that time, so \
-                 that no planned time gets two jobs",
-                time_text(after_ms)
-            ));
-        }
     }
     Schedule { name: name.to_owned(), definition, owner, paused, next, last_job, error }
 }

@@ -12,7 +12,6 @@ use tracing::warn;
 
 use super::{Queue, declare, fire, home, jobs, moves};
 use crate::Broker;
-use crate::core::schedules::plan::CORRECTION_MS;
 
 /// The longest time between two passes.
 const PASS_INTERVAL_MS: i64 = 1_000;
@@ -48,16 +47,10 @@ impl Broker {
 async fn run_passes(broker: &Broker) {
     let mut running = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
-    let mut last_ms = broker.core().state.date();
     loop {
         let now_ms = broker.core().state.date();
-        let has_gone_back = now_ms < last_ms - CORRECTION_MS;
-        last_ms = now_ms;
         let mut pause_ms = PASS_INTERVAL_MS;
         for queue in queues(broker) {
-            if has_gone_back {
-                queue.table.index().wake_all(now_ms);
-            }
             let topic = queue.topic.id;
             let wake_ms = queue.table.index().wake_ms().filter(|ms| *ms > now_ms);
             pause_ms = pause_ms.min(wake_ms.map_or(pause_ms, |ms| ms - now_ms));
@@ -131,7 +124,8 @@ fn has_work(queue: &Queue<'_>) -> bool {
 }
 
 fn is_due(queue: &Queue<'_>) -> bool {
-    let index = queue.table.index();
+    let mut index = queue.table.index();
+    index.follow_clock(queue.date());
     index.is_home() && index.wake_ms().is_some_and(|ms| ms <= queue.date())
 }
 

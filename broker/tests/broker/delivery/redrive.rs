@@ -123,7 +123,7 @@ async fn a_waiter_is_woken() {
 }
 
 #[tokio::test]
-async fn redrive_selects_by_id_count_or_time() {
+async fn redrive_selects_by_id_count_or_end() {
     let rig = dead(&["a", "b", "c", "d", "e"]).await;
     let dry = ask(&rig, &[("dryRun", "true"), ("max", "2")], &[]).await;
     assert_eq!(ids(&dry, "moved").len(), 2);
@@ -136,10 +136,10 @@ async fn redrive_selects_by_id_count_or_time() {
     let mut all = [ids(&some, "moved"), ids(&rest, "moved")].concat();
     all.sort();
     assert_eq!(all, ["a", "b", "d", "e"]);
-    let until = rest["now"].to_string();
+    let end = rest["end"].to_string();
     die(&rig, 5).await;
     assert_eq!(letters(&rig).await, 5, "the messages were dead-lettered again");
-    let again = ask(&rig, &[("storedUntil", &until)], &[]).await;
+    let again = ask(&rig, &[("end", &end)], &[]).await;
     assert_eq!(again["moved"], json!([]), "newer dead letters are not selected");
     assert_eq!(ids(&ask(&rig, &[], &[]).await, "moved").len(), 5);
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "b", "c", "d", "e"]);
@@ -255,4 +255,16 @@ async fn wrong_requests_are_refused() {
         json!([]),
         "the group has no dead letters"
     );
+}
+
+#[tokio::test]
+async fn jobs_that_failed_while_the_clock_was_ahead_are_redriven_and_dismissed() {
+    for action in ["redrive", "dismiss"] {
+        let rig = dead(&["a", "b"]).await;
+        rig.clock.step(-7_200_000);
+        let change = crate::remoting::command(own::CHANGE_JOBS, &[("action", action)]);
+        let changed: Value =
+            serde_json::from_slice(&rig.ok(change.with_body("{}")).await.body).unwrap();
+        assert_eq!(changed["jobs"], 2, "{action}: {changed}");
+    }
 }

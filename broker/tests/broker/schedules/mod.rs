@@ -362,18 +362,19 @@ async fn a_clock_that_was_a_year_ahead_silences_no_schedule() {
 }
 
 #[tokio::test]
-async fn a_schedule_says_that_it_waits_for_a_clock_that_has_gone_back() {
+async fn a_schedule_goes_on_when_the_clock_goes_back_and_doubles_no_time() {
     let rig = rig().await;
     ask(&rig, put("s", minutely(Missed::Latest))).await;
     rig.clock.step(120 * MINUTE_MS);
     pass(&rig, 0).await;
+    assert_eq!(work(&rig).await, ["s/10:00"]);
     rig.clock.step(-120 * MINUTE_MS);
+    pass(&rig, 0).await;
     pass(&rig, MINUTE_MS).await;
-    let error = get(&rig, "s").await.error.unwrap();
-    assert!(error.contains("gone back from 2027-01-15T10:00:00Z"), "{error}");
-    pass(&rig, 120 * MINUTE_MS).await;
-    assert_eq!(get(&rig, "s").await.error, None);
-    assert_eq!(sent(&rig.broker), ["s/10:00", "s/10:01"]);
+    assert_eq!(work(&rig).await, ["s/08:01"]);
+    pass(&rig, 119 * MINUTE_MS).await;
+    pass(&rig, MINUTE_MS).await;
+    assert_eq!(sent(&rig.broker), ["s/08:01", "s/10:00", "s/10:01"]);
 }
 
 #[tokio::test]

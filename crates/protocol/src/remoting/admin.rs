@@ -255,8 +255,8 @@ pub struct RedriveAnswer {
     pub looked_at: usize,
     /// The queue and offset at which to continue, or `None` at the end.
     pub next: Option<(u32, u64)>,
-    /// The broker's time.
-    pub now: i64,
+    /// The offset of the next dead letter. Later pages name it, and so leave out the newer ones.
+    pub end: Option<u64>,
 }
 
 impl JsonBody for RedriveAnswer {}

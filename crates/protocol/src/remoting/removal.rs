@@ -36,8 +36,8 @@ pub struct DeadLetterPage {
     pub letters: Vec<DeadLetter>,
     /// The queue and offset at which to continue, or `None` at the end.
     pub next: Option<(u32, u64)>,
-    /// The broker's time.
-    pub now: i64,
+    /// The offset of the next dead letter. Later pages name it, and so leave out the newer ones.
+    pub end: Option<u64>,
 }
 
 impl JsonBody for DeadLetterPage {}

@@ -365,7 +365,7 @@ requests! {
     SET_MESSAGE_REQUEST_MODE:         SuperUser,    Never,       Put,     [];
     /// Redrives dead letters to their original topics, up to a limit per request.
     ///
-    /// Header: consumerGroup; optionally queueId and offset (to resume), storedUntil, max,
+    /// Header: consumerGroup; optionally queueId and offset (to resume), end, max,
     /// dryRun. Optional body: JSON `{"ids":[…]}`. Response: JSON `{"moved":[…],…}`.
     REDRIVE_DEAD_LETTERS = 200904:    SuperUser,    Never,       Put,     [];
     /// Marks dead letters as dealt with. They are selected as for REDRIVE_DEAD_LETTERS.

@@ -64,8 +64,8 @@ struct Found {
     times: Vec<i64>,
     /// The requested ids among them.
     ids: BTreeSet<String>,
-    /// The broker's time at the start.
-    now: Option<i64>,
+    /// The end of the dead letters at the start.
+    end: Option<u64>,
 }
 
 /// The printed result of a dismissal.
@@ -130,8 +130,8 @@ impl DismissArgs {
         let mut done = Vec::new();
         for ((broker, found), share) in brokers.iter().zip(&found).zip(shares) {
             // Messages that were dead-lettered since the count stay.
-            let (until, max) = (found.now, Some(share));
-            let selection = Redrive { until, max, dry_run: false, ..selection.clone() };
+            let selection =
+                Redrive { end: found.end, max: Some(share), dry_run: false, ..selection.clone() };
             let walked = broker.walk_letters(selection, LISTED_MAX, format).await;
             done.push(walked.map_err(|failure| partly(failure, done.len(), brokers.len()))?);
         }
@@ -222,8 +222,8 @@ impl Broker {
                 }
                 page => page?,
             };
-            has_more = selection.advance(page.now, page.next, page.letters.len());
-            found.now = selection.until;
+            has_more = selection.advance(page.end, page.next, page.letters.len());
+            found.end = selection.end;
             for letter in page.letters {
                 found.times.push(letter.died_at);
                 found.ids.extend((!selection.ids.is_empty()).then(|| letter.message_id.clone()));

@@ -122,7 +122,7 @@ async fn redrive_all(
         let answer = answer.ok_or_else(|| {
             Failure::failed("this broker does not redrive dead letters: only Waybill's brokers do")
         })?;
-        has_more = selection.advance(answer.now, answer.next, answer.moved.len());
+        has_more = selection.advance(answer.end, answer.next, answer.moved.len());
         looked_at += answer.looked_at;
         done.moved += answer.moved.len() as u64;
         done.refused += answer.refused.len() as u64;

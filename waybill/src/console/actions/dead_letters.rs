@@ -149,7 +149,7 @@ impl Trial {
         for _ in 0..requests {
             let Some(at) = from.filter(|_| moved < selection.count) else { break };
             let (wanted, max) = (selection.ids.clone(), Some(selection.count - moved));
-            let trial = Redrive { group, from: at, ids: wanted, max, dry_run: true, until: None };
+            let trial = Redrive { group, from: at, ids: wanted, max, dry_run: true, end: None };
             let page = selection.broker.ask(messages::redrive(trial)).await?;
             from = page.next.filter(|next| *next > at);
             for letter in page.moved {
