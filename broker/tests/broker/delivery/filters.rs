@@ -2,7 +2,6 @@
 
 use crate::job_rules::group;
 use crate::support::{Got, Rig};
-use waybill_protocol::job::JobState;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
@@ -285,15 +284,4 @@ async fn a_job_queue_refuses_a_filter() {
         assert_eq!(answer.code, response::SUBSCRIPTION_PARSE_FAILED);
     }
     assert_eq!(found(&rig, receive("TAG", "*")).await, ["1"]);
-}
-
-#[tokio::test]
-async fn a_skipped_job_has_failed_even_without_results() {
-    let rig = rig().await;
-    rig.send_tagged("t", "wanted", "paid").await;
-    rig.send_tagged("t", "skipped", "refunded").await;
-    finish(&rig, "c", "TAG", "paid").await;
-    let rig = rig.reopen();
-    assert_eq!(crate::jobs::record(&rig, "wanted").await.status.state, JobState::Finished);
-    assert_eq!(crate::jobs::record(&rig, "skipped").await.status.state, JobState::Failed);
 }

@@ -41,8 +41,7 @@ async fn a_job_counts_as_skipped_only_if_that_was_recorded() {
     rig.clock.advance(1);
     rig.group_with(group("g", &[RESULTS])).await;
     rig.send_tagged("t", "filtered", "pdf").await;
-    let pop = rig.pop_command("g", "t", 1, MINUTE);
-    rig.pop_raw(PopMessageRequestHeader { exp: Some("mail".into()), ..pop }).await;
+    let rig = filter_all(rig).await;
     let rig = rig.reopen();
     assert_eq!(record(&rig, "unrecorded").await.cause.unwrap(), UNKNOWN);
     assert_eq!(record(&rig, "filtered").await.cause.unwrap(), SKIPPED);

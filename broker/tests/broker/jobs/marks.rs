@@ -52,12 +52,16 @@ async fn a_skipped_job_keeps_its_attempts() {
 }
 
 #[tokio::test]
-async fn a_group_without_results_has_no_marks() {
+async fn a_group_without_results_marks_only_its_skips() {
     let rig = rig(&[], &["done", "reset", "filtered"]).await;
     report(&rig, &next(&rig).await, JobOutcome::Succeed.into()).await;
-    reset(&rig, ResetTo::Offset(2)).await;
-    filter_all(&rig).await;
     assert_eq!(rows(&rig).await, 0);
+    reset(&rig, ResetTo::Offset(2)).await;
+    let rig = filter_all(rig).await;
+    assert_eq!(record(&rig, "done").await.cause, None);
+    for id in ["reset", "filtered"] {
+        assert_eq!(record(&rig, id).await.cause.unwrap(), SKIPPED);
+    }
 }
 
 #[tokio::test]

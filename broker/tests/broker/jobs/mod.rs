@@ -132,11 +132,13 @@ pub(crate) async fn end_in(rig: &Rig, topic: &str, id: &str) -> String {
     cause.unwrap_or(status.state.word().to_owned())
 }
 
-/// Receives with a filter that no job passes.
-async fn filter_all(rig: &Rig) {
+/// Receives with a filter that no job passes, after a restart that forgets the other members.
+async fn filter_all(rig: Rig) -> Rig {
+    let rig = rig.reopen();
     let mut pop = rig.pop_command("g", "t", 1, MINUTE);
     (pop.exp, pop.client_id) = (Some("unused".into()), Some("choosy".into()));
     assert_eq!(rig.pop_raw(pop).await.code, response::POLLING_TIMEOUT);
+    rig
 }
 
 async fn reset(rig: &Rig, to: ResetTo) {

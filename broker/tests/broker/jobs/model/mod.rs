@@ -149,7 +149,7 @@ impl World {
             96..98 => return rig.reopen(),
             98..101 => return self.outage(rig),
             101..104 => self.retain(&rig).await,
-            104..106 => self.filter(&rig).await,
+            104..106 => return self.filter(rig).await,
             106..109 => {
                 let id = self.send(&rig, &[("TIMER_DELAY_MS", "300000")]).await;
                 let job = self.job(&id);
@@ -190,9 +190,10 @@ impl World {
         Rig { broker: crate::support::objects::open(config, &clock, |_| {}), clock, dir, peer }
     }
 
-    async fn filter(&mut self, rig: &Rig) {
-        filter_all(rig).await;
+    async fn filter(&mut self, rig: Rig) -> Rig {
+        let rig = filter_all(rig).await;
         self.jobs.iter_mut().filter(|job| job.state == Waiting).for_each(Job::skip);
+        rig
     }
 
     async fn expire(&mut self, rig: &Rig) {

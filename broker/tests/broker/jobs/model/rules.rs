@@ -127,7 +127,7 @@ impl Job {
 
     fn state_of(&self, end: End) -> JobState {
         match end {
-            End::Succeeded { .. } | End::Skipped if !self.keeps_results => JobState::Finished,
+            End::Succeeded { .. } if !self.keeps_results => JobState::Finished,
             End::Succeeded { .. } => JobState::Succeeded,
             End::FailedForGood | End::OutOfAttempts | End::Skipped => JobState::Failed,
             End::Expired { .. } => JobState::Expired,
