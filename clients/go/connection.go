@@ -131,8 +131,6 @@ func (c *connection) newRequest(ctx context.Context, call request) (*http.Reques
 	if err != nil {
 		return nil, err
 	}
-	// With this header, the server reports a missing queue instead of creating a plain topic.
-	outgoing.Header.Set("Waybill-Queue", "true")
 	if c.namespace != "" {
 		outgoing.Header.Set("X-Mq-Namespace", c.namespace)
 	}

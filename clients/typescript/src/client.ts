@@ -108,8 +108,7 @@ function targetOf(options: ClientOptions, variables: Record<string, string | und
     const advice = "check the option namespace, or WAYBILL_NAMESPACE";
     throw new TypeError(`the namespace ${JSON.stringify(namespace)} is invalid; ${advice}`);
   }
-  // With this header, the server reports a missing queue instead of creating a plain topic.
-  const headers: Record<string, string> = { "waybill-queue": "true" };
+  const headers: Record<string, string> = {};
   if (accessKey) {
     headers.authorization = `Basic ${Buffer.from(`${accessKey}:${secretKey}`).toString("base64")}`;
   }

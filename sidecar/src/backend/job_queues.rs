@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use waybill_ops::access::remoting::Step;
+use waybill_protocol::internal::UNCREATED;
 use waybill_protocol::internal::job_queue::{
     Definition, Parts, Placement, QueueRequest, SettingsVersion, is_queue_group, is_queue_topic,
 };
@@ -149,12 +150,31 @@ impl MessageService {
             if is_queue_topic(&self.topic_config(name).await?.attributes) {
                 return Ok(());
             }
-            // The queue may be created through another sidecar.
-            self.inner.routes.forget_unless(name, |_| false);
-            self.inner.topics.forget_unless(name, |_| false);
-            self.inner.groups.forget_unless(name, |it| is_queue_group(&it.attributes));
+            self.forget_name(name);
         }
         Err(BackendError::TopicNotFound(name.to_owned()))
+    }
+
+    /// Returns whether no broker has a topic, and a send would create it as a plain one.
+    pub(crate) async fn is_uncreated(&self, name: &str) -> Result<bool, BackendError> {
+        match self.topic_config(name).await {
+            Ok(topic) if topic.attributes.contains_key(UNCREATED) => {}
+            Ok(_) | Err(BackendError::TopicNotFound(_)) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        let survey = self.survey_queue(name).await?;
+        let exists = survey.parts.iter().any(|parts| parts.topic.is_some());
+        if exists {
+            self.forget_name(name);
+        }
+        Ok(!exists)
+    }
+
+    /// Forgets a name, whose queue may have been created through another sidecar or by a command.
+    fn forget_name(&self, name: &str) {
+        self.inner.routes.forget_unless(name, |_| false);
+        self.inner.topics.forget_unless(name, |_| false);
+        self.inner.groups.forget_unless(name, |group| is_queue_group(&group.attributes));
     }
 
     /// Forgets what was cached before a job queue came to exist on this many brokers.

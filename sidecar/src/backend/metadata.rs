@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::group_settings::RESULTS;
+use waybill_protocol::internal::TOPIC_TO_READ;
 use waybill_protocol::internal::job_queue::Placement;
 use waybill_protocol::remoting::{
     Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides,
@@ -198,7 +199,7 @@ impl MessageService {
             Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header);
         if let Some(topic) = topic {
             // A broker creates no group for the reader of a job queue.
-            request.ext.set("topic", topic);
+            request.ext.set(TOPIC_TO_READ, topic);
         }
         let subject = Subject { topic: topic.unwrap_or_default(), group, by_handle: false };
         self.first_answer(brokers.iter().map(String::as_str), subject.topic, &request, subject)

@@ -108,9 +108,6 @@ impl Adapter {
         let (body, _memory) = body::read(core, payer, &head.headers, body).await?;
         let owned = Call { core, link, identity, head: &head, target, body };
         let call = &owned;
-        if queues::is_required(call) {
-            Box::pin(queues::require(call)).await?;
-        }
         // Boxed, so that a receive does not have the size of the largest while it waits.
         match operation {
             Operation::Send => Box::pin(send::one(call, &self.ids)).await,

@@ -1,7 +1,6 @@
 //! The calls about job queues.
 
 use hyper::StatusCode;
-use hyper::header::HeaderName;
 use serde_json::{Map, Value};
 use waybill_admin::queues::CountedQueue;
 use waybill_protocol::internal::job_queue::{Difference, FIELDS, Intent, Settings, check_name};
@@ -11,21 +10,34 @@ use super::audit;
 use super::body::parse;
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
-use super::routes::{Operation, decode};
+use super::routes::decode;
 use super::wire::{API_LEVEL, OpenedQueue, Queue, QueueSettings, SettingDifference, UpdatedQueue};
+use crate::messaging::NewMessage;
 use crate::messaging::job_queues::{DescribedQueue, OpenQueue, QueueError};
 
-/// With the value `true`, a send or receive is for a job queue, and never creates a plain topic.
-const REQUIRED: HeaderName = HeaderName::from_static("waybill-queue");
-
-pub(super) fn is_required(call: &Call<'_>) -> bool {
-    use Operation::{Receive, Send, SendBatch, SendRaw};
-    matches!(call.target.route.operation, Send | SendBatch | SendRaw | Receive)
-        && call.head.headers.get(REQUIRED).is_some_and(|value| value == "true")
-}
-
-pub(super) async fn require(call: &Call<'_>) -> Result<(), Failure> {
-    Ok(call.core.require_queue(&call.caller(), &name(call)?).await?)
+/// Creates a job queue where the send of these messages would create a plain topic, whose jobs no
+/// library could run.
+pub(super) async fn create_for(call: &Call<'_>, messages: &[NewMessage]) -> Result<(), Failure> {
+    let Some(NewMessage { topic, .. }) = messages.first() else { return Ok(()) };
+    if !call.core.would_create_topic(&call.caller(), topic).await? {
+        return Ok(());
+    }
+    let name = name(call)?;
+    // A queue with the default settings would refuse them.
+    if messages.iter().any(|job| !job.message_group.is_empty() || !job.lite_topic.is_empty()) {
+        let text = format!(
+            "{name} does not exist; create it first, for order keys with `waybill queue create {} \
+             --ordered`",
+            quote(&name)
+        );
+        return Err(Failure::new(StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND", text));
+    }
+    let settings = Settings::default();
+    let opening = async {
+        let opened = call.core.open_queue(&call.caller(), &name, &settings).await;
+        opened.map_err(|error| failure(error, &name, &settings))
+    };
+    audit::record_as(call, "creates the job queue", opening, |queue| queue.is_new).await.map(drop)
 }
 
 pub(super) async fn open(call: &Call<'_>) -> Reply {

@@ -124,6 +124,7 @@ fn header(call: &Call<'_>, name: &str) -> Option<String> {
 
 async fn store(call: &Call<'_>, job: NewJob) -> Reply {
     let options = Options::of(&job);
+    Box::pin(queues::create_for(call, std::slice::from_ref(&job.message))).await?;
     if options.own_settings {
         Box::pin(check_timeout(call, &job.message)).await?;
     }
@@ -175,6 +176,7 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
         options.push(stated);
         converted.push(job.message);
     }
+    Box::pin(queues::create_for(call, &converted)).await?;
     call.core.drop_needless_delays(&call.caller(), &mut converted).await;
     let sent = call.core.send_each(&call.caller(), &topic, converted).await?;
     let ignored = Options::ignored(call, &topic, &options).await;
@@ -201,8 +203,8 @@ fn convert(
     if !has_id {
         message.message_id = ids.next(now_ms);
     }
-    // The libraries repeat a send until it succeeds, and cannot tell their callers of `unchecked`.
-    if !message.is_once && queues::is_required(call) {
+    // A unique key that cannot be checked is refused, since its job might run twice.
+    if !message.is_once {
         message.needs_key_check = message.user_properties.contains_key(UNIQUE_KEY);
         message.is_repeatable = !message.needs_key_check;
     }

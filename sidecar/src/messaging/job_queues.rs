@@ -7,7 +7,7 @@ use waybill_protocol::internal::job_queue::{
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
-use super::{Caller, Messaging, Problem, permissions};
+use super::{Caller, Messaging, Problem, permissions, rules};
 use crate::access::Operation;
 use crate::backend::{BackendError, QueueSurvey};
 
@@ -264,6 +264,16 @@ impl Messaging {
     pub(crate) async fn require_queue(&self, caller: &Caller, name: &str) -> Result<(), Problem> {
         self.access.authorize(&caller.identity, [permissions::seeing(name)])?;
         Ok(self.messages.require_queue(name).await?)
+    }
+
+    /// Returns whether a send would create a plain topic. One that is refused anyway would not.
+    pub(crate) async fn would_create_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<bool, Problem> {
+        let may_send = self.access.allows(&caller.identity, permissions::sending(name));
+        Ok(may_send && rules::topic(name).is_ok() && self.messages.is_uncreated(name).await?)
     }
 
     async fn find_queue(&self, name: &str) -> Result<(QueueSurvey, Parts), QueueError> {

@@ -164,18 +164,42 @@ def test_names_in_use(cluster: Cluster) -> None:
 
 
 def test_missing_queue(cluster: Cluster) -> None:
-    """Clients that outlast their queue, or its store, create no plain topic."""
+    """Clients that outlast their queue learn of its deletion."""
     queue = JobQueue(cluster, "q")
     queue.send()
     queue.finish(1)
     cluster.admin("queue delete q")
-    required = {"waybill-queue": "true"}
-    for name, headers in (("q", {}), ("unknown", required)):
-        queue.sidecar.call(f"topics/{name}/messages", {"body": "x"}, 404, **headers)
-        queue.sidecar.call(f"topics/{name}/groups/{name}/receive", {"waitMs": 0}, 404, **headers)
-        again = JobQueue(cluster, name)
-        queue.sidecar.call(again.messages, {"body": name}, 200, **required)
-        assert again.finish(1) == [name]
+    queue.sidecar.call(queue.messages, {"body": "x"}, 404)
+    queue.sidecar.call(f"{queue.group}/receive", {"waitMs": 0}, 404)
+    again = JobQueue(cluster, "q")
+    again.send("again")
+    assert again.finish(1) == ["again"]
+
+
+def test_a_first_send_makes_a_job_queue(cluster: Cluster) -> None:
+    call = cluster.sidecar.call
+    job = {"body": "x", "uniqueKey": "k", "priority": 9}
+    assert repeats([call("topics/one/messages", job) for _ in range(2)])[1]
+    assert repeats(call("topics/many/messages/batch", {"messages": [job, job]})["results"])[1]
+    assert call("topics/one") == call("topics/many") == {"jobQueue": True}
+    assert put(cluster.sidecar, "one", retries=1)["settings"]["retries"] == 1
+
+    call("topics/keyed/messages", {"body": "x", "messageGroup": "a"}, 404)
+    cluster.admin("group create taken --slots 1")
+    call("topics/taken/messages", {"body": "x"}, 409)
+    for name in ("keyed", "taken"):
+        call(f"topics/{name}", status=404)
+    cluster.admin("topic create taken")
+    call("topics/taken/messages", {"body": "x"})
+
+
+def test_no_other_group_and_no_filter_takes_jobs(cluster: Cluster) -> None:
+    queue = JobQueue(cluster, "q")
+    queue.send("kept", tag="encode")
+    queue.sidecar.call("topics/q/groups/typo/receive", {"waitMs": 0}, 404)
+    assert "typo" not in str(command(cluster.brokers[0], "group list"))
+    queue.sidecar.call(f"{queue.group}/receive", {"waitMs": 0, "filter": "resize"}, 400)
+    assert queue.finish(1) == ["kept"]
 
 
 def test_every_option(cluster: Cluster) -> None:
@@ -241,6 +265,7 @@ def test_once(cluster: Cluster) -> None:
     assert repeats(queue.send_list(list(jobs))) == list(expected)
     assert queue.finish(2) == ["a", "c"] and not queue.receive(waitMs=0)
     queue.sidecar.call(queue.messages, {"body": "x", "once": True}, 400)
+    cluster.admin("topic create plain")
     plain = "topics/plain/messages/raw?messageId=a&once=true"
     assert repeats([queue.sidecar.call(plain, b"x") for _ in range(2)]) == [None, "a"]
 

@@ -15,8 +15,6 @@ from harness.waiting import until
 from test_homes import Homes
 from test_queues import FIRST_USE, JobQueue, command, put, repeats
 
-LIBRARY: dict[str, Any] = {"waybill-queue": "true"}
-
 
 @pytest.fixture
 def cluster(stack: contextlib.ExitStack, folder: Path) -> Homes:
@@ -41,7 +39,7 @@ def killed(broker: Caller) -> Iterator[None]:
 
 def send_as_library(queue: JobQueue, *jobs: dict[str, str]) -> Any:
     body = {"messages": [{"body": "x", **job} for job in jobs]}
-    return queue.sidecar.call(f"{queue.messages}/batch", body, **LIBRARY)["results"]
+    return queue.sidecar.call(f"{queue.messages}/batch", body)["results"]
 
 
 def fill(queue: JobQueue) -> None:
@@ -99,7 +97,7 @@ def test_a_unique_key_is_not_doubled(cluster: Homes) -> None:
         for name, (unique, plain) in zip(first, again, strict=True):
             assert unique.get("messageId", name) == name
             assert "error" not in plain
-        assert queue.sidecar.call(queue.messages, {"body": "x", "uniqueKey": "new"})["unchecked"]
+        queue.sidecar.call(queue.messages, {"body": "x", "uniqueKey": "new"}, 429)
     for name, job in zip(first, keyed, strict=True):
         found = until("an answer", lambda job=job: send_as_library(queue, job)[0].get("messageId"))
         assert found == name

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
+use http::{HeaderMap, Method, Request, StatusCode, Version, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -29,12 +29,6 @@ impl Http1Client {
         Self { endpoint: endpoint.to_owned(), headers: identity::credentials(), sender: None }
     }
 
-    /// Lets a send to a missing job queue fail, instead of creating a plain topic.
-    pub(crate) fn for_job_queues(mut self) -> Self {
-        self.headers.insert("waybill-queue", HeaderValue::from_static("true"));
-        self
-    }
-
     /// Returns the body of a successful response.
     pub(crate) async fn post(&mut self, path: &str, body: String) -> Result<Bytes, CallError> {
         match self.respond(path, body).await? {
@@ -50,6 +44,17 @@ impl Http1Client {
         body: String,
     ) -> Result<(StatusCode, Bytes), CallError> {
         let response = timeout(CALL_TIMEOUT, self.exchange(Method::POST, path, body)).await;
+        response.map_err(|_| CallError::late())?.map_err(CallError::unavailable)
+    }
+
+    /// Asks whether a topic exists and is a job queue, and returns any response.
+    pub(crate) async fn find_topic(
+        &mut self,
+        topic: &str,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        let path = format!("/v1/topics/{}", super::segment(topic));
+        let response =
+            timeout(CALL_TIMEOUT, self.exchange(Method::GET, &path, String::new())).await;
         response.map_err(|_| CallError::late())?.map_err(CallError::unavailable)
     }
 

@@ -1,15 +1,22 @@
 //! Sends rows to a job queue. Each has `once`, so a row that is sent again stores nothing.
 
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
-use waybill_sidecar::http::wire::{ErrorAnswer, SendAnswers};
+use waybill_sidecar::http::wire::{ErrorAnswer, FoundTopic, SendAnswers};
 
 use super::rows::{Row, Settled};
 use super::verdict::{Verdict, judge};
-use crate::client::{Http1Client, segment};
+use crate::client::{CallError, Http1Client, segment};
 
 /// The most characters of an error that are stored with a row.
 const ERROR_CHARS_MAX: usize = 1_000;
+/// The time for which a job queue that was found counts as existing.
+const FOUND_FOR: Duration = Duration::from_secs(5);
+const NO_QUEUE: &str =
+    "no job queue has this name; start its worker, or see `waybill outbox resend --help`";
 
 /// The result of one try to send a batch.
 #[derive(Debug, Default)]
@@ -58,11 +65,13 @@ pub(super) struct Sender {
     client: Http1Client,
     /// Whether the last request got no response.
     is_cut_off: bool,
+    /// The job queue that was found last, and when.
+    found: Option<(String, Instant)>,
 }
 
 impl Sender {
     pub(super) fn new(endpoint: &str) -> Self {
-        Self { client: Http1Client::new(endpoint).for_job_queues(), is_cut_off: false }
+        Self { client: Http1Client::new(endpoint), is_cut_off: false, found: None }
     }
 
     /// After a request without a response, asks again without rows. Returns any lasting obstacle.
@@ -81,6 +90,9 @@ impl Sender {
 
     pub(super) async fn send(&mut self, queue: &str, rows: &[Row]) -> Outcome {
         let mut outcome = Outcome::default();
+        if let Err(Refusal::Obstacle(reason) | Refusal::TooLarge(reason)) = self.find(queue).await {
+            return Outcome { obstacle: Some(reason), ..outcome };
+        }
         let mut parts = vec![rows];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
             let expected = outcome.count() + part.len();
@@ -102,33 +114,56 @@ impl Sender {
         outcome
     }
 
+    /// Fails unless the job queue exists. A send would create it, without its worker's settings.
+    async fn find(&mut self, queue: &str) -> Result<(), Refusal> {
+        if self.found.as_ref().is_some_and(|(name, at)| name == queue && at.elapsed() < FOUND_FOR) {
+            return Ok(());
+        }
+        let response = self.client.find_topic(queue).await;
+        let (status, body) = self.note(response)?;
+        match serde_json::from_slice(&body) {
+            Ok(FoundTopic { job_queue: true }) => {
+                self.found = Some((queue.to_owned(), Instant::now()));
+                Ok(())
+            }
+            Ok(FoundTopic { job_queue: false }) => Err(Refusal::Obstacle(NO_QUEUE.to_owned())),
+            Err(_) => Err(refusal(status, &body)),
+        }
+    }
+
     async fn post(&mut self, queue: &str, rows: &[Row]) -> Result<SendAnswers, Refusal> {
         let path = format!("/v1/topics/{}/messages/batch", segment(queue));
         let response = self.client.respond(&path, request(rows)).await;
-        self.is_cut_off = response.is_err();
-        let (status, body) = response
-            .map_err(|error| Refusal::Obstacle(format!("no response: {}", error.message())))?;
+        let (status, body) = self.note(response)?;
         let answers = serde_json::from_slice::<SendAnswers>(&body).ok();
-        if let Some(answers) = answers.filter(|answers| answers.results.len() == rows.len()) {
-            return Ok(answers);
+        let answers = answers.filter(|answers| answers.results.len() == rows.len());
+        answers.ok_or_else(|| refusal(status, &body))
+    }
+
+    /// Records whether a request has got a response.
+    fn note(
+        &mut self,
+        response: Result<(StatusCode, Bytes), CallError>,
+    ) -> Result<(StatusCode, Bytes), Refusal> {
+        self.is_cut_off = response.is_err();
+        response.map_err(|error| Refusal::Obstacle(format!("no response: {}", error.message())))
+    }
+}
+
+fn refusal(status: StatusCode, body: &[u8]) -> Refusal {
+    let reason = match serde_json::from_slice::<ErrorAnswer>(body) {
+        Ok(ErrorAnswer { error }) if error.status == 0 && status == StatusCode::BAD_REQUEST => {
+            "the sidecar is older than this relay; upgrade it".to_owned()
         }
-        let reason = match serde_json::from_slice::<ErrorAnswer>(&body) {
-            Ok(ErrorAnswer { error }) if error.status == 0 && status == StatusCode::BAD_REQUEST => {
-                "the sidecar is older than this relay; upgrade it".to_owned()
-            }
-            // The sidecar speaks of a missing topic, also if a plain one has the name.
-            Ok(_) if status == StatusCode::NOT_FOUND => {
-                "no job queue has this name; start its worker, or see `waybill outbox resend --help`"
-                    .to_owned()
-            }
-            Ok(ErrorAnswer { error }) => error.message,
-            Err(_) => format!("HTTP status {status} from a server that is no Waybill sidecar"),
-        };
-        // A proxy in between may have a limit of its own.
-        Err(match status {
-            StatusCode::PAYLOAD_TOO_LARGE => Refusal::TooLarge(reason),
-            _ => Refusal::Obstacle(reason),
-        })
+        // The sidecar speaks of a missing topic.
+        Ok(_) if status == StatusCode::NOT_FOUND => NO_QUEUE.to_owned(),
+        Ok(ErrorAnswer { error }) => error.message,
+        Err(_) => format!("HTTP status {status} from a server that is no Waybill sidecar"),
+    };
+    // A proxy in between may have a limit of its own.
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Refusal::TooLarge(reason),
+        _ => Refusal::Obstacle(reason),
     }
 }
 

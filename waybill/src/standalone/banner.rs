@@ -135,7 +135,7 @@ By hand, in another terminal:
 Or send a job over HTTP, and run any program for it:
 
   curl http://{endpoint}/v1/topics/jobs/messages -d '{{\"body\": \"hello, world\"}}'
-  waybill work --endpoint {endpoint} --topic jobs --group workers -- wc -w
+  waybill work --endpoint {endpoint} --queue jobs -- wc -w
 
 Or run functions as jobs with Waybill's libraries, and WAYBILL_ENDPOINT={endpoint}:
 
@@ -168,7 +168,7 @@ mod tests {
     fn shows_a_job_without_a_client_library() {
         let text = running("10.1.2.3:8081").text();
         assert!(text.contains(r#"10.1.2.3:8081/v1/topics/jobs/messages -d '{"body": "#), "{text}");
-        assert!(text.contains("waybill work --endpoint 10.1.2.3:8081 --topic jobs"), "{text}");
+        assert!(text.contains("waybill work --endpoint 10.1.2.3:8081 --queue jobs"), "{text}");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use waybill_ops::access::Operation;
+use waybill_protocol::internal::TOPIC_TO_READ;
 use waybill_protocol::internal::job_queue::{SharedChange, is_queue_group};
 use waybill_protocol::remoting::{
     Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
@@ -99,8 +100,7 @@ pub(crate) async fn delete_all(broker: &Broker, command: &Command) -> HandlerRes
 pub(crate) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = command.header()?;
     job_queues::adopt_for_group(broker, &header.group).await?;
-    // A sidecar asks before a receive, and names the topic of that.
-    let topic = command.ext.get("topic").unwrap_or_default();
+    let topic = command.ext.get(TOPIC_TO_READ).unwrap_or_default();
     let group = broker.core().state.group_to_read(&header.group, topic).await?;
     Ok(ok_json(&group.config))
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use waybill_ops::access::Operation;
+use waybill_protocol::internal::UNCREATED;
+use waybill_protocol::internal::transient::is_transient;
 use waybill_protocol::names::{is_system_topic, retry_topic_of_group};
 use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, DELAYED_MESSAGES, DeleteTopicRequestHeader,
@@ -122,7 +124,7 @@ pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
         let future = match is_from_rocketmq(command) {
             true => route::client_topic(broker, &header.topic),
             // Sidecars set `lo`, and need the message type before the first send.
-            false if header.lo == Some(true) => route::topic(broker, &header.topic),
+            false if header.lo == Some(true) => route::topic(broker, &header.topic).map(uncreated),
             false => Err(BrokerError::TopicNotFound(header.topic)),
         };
         return future.map(|config| ok_json(&config));
@@ -132,6 +134,14 @@ pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     answer.ext.set_number(DELAYED_MESSAGES, core.append.delayed(&topic));
     answer.ext.set_number("fileReservedTime", broker.effective_config().file_reserved_time);
     Ok(answer)
+}
+
+/// A transient topic needs no mark, since its name says what a sender wants.
+fn uncreated(mut config: TopicConfig) -> TopicConfig {
+    if !is_transient(&config.topic_name) {
+        config.attributes.insert(UNCREATED.to_owned(), "true".to_owned());
+    }
+    config
 }
 
 pub(crate) fn all(broker: &Broker, command: &Command) -> HandlerResult {

@@ -3,7 +3,7 @@
 use waybill_broker::core::{DeliveryRef, Effect, Obstacle, Refusal};
 use waybill_protocol::internal::sessions::StopReason;
 use waybill_protocol::job::{ERROR_BYTES_MAX, SKIPPED, UNKNOWN};
-use waybill_protocol::remoting::{HOLDER_DIED_WITH, HOLDER_WORKS_ON, PopMessageRequestHeader};
+use waybill_protocol::remoting::{HOLDER_DIED_WITH, HOLDER_WORKS_ON};
 use waybill_store::Keyspace;
 
 use super::*;

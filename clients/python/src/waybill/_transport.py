@@ -63,10 +63,8 @@ proven: set[Endpoint] = set()
 class Transport:
     """The connections of all blocking calls, or those of one event loop."""
 
-    def __init__(self, endpoint: Endpoint, is_blocking: bool, for_queues: bool = True) -> None:
-        """With `for_queues`, no call creates a plain topic in the place of a deleted queue."""
+    def __init__(self, endpoint: Endpoint, is_blocking: bool) -> None:
         self.endpoint, self.is_blocking = endpoint, is_blocking
-        self._headers = endpoint.headers + ("waybill-queue: true\r\n" if for_queues else "")
         self._addresses = [(endpoint.host, endpoint.port), *endpoint.fallbacks]
         self._idle: list[Connection] = []
         self._warned_at = -math.inf
@@ -217,7 +215,7 @@ class Transport:
         return connection
 
     def _request(self, method: str, path: str, body: bytes) -> bytes:
-        head = f"{method} {self.endpoint.prefix}/v1/{path} HTTP/1.1\r\n{self._headers}"
+        head = f"{method} {self.endpoint.prefix}/v1/{path} HTTP/1.1\r\n{self.endpoint.headers}"
         return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
 
     def _response(self, connection: Connection) -> Fields:

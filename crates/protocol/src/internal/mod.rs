@@ -30,6 +30,12 @@ pub use crate::message::stored::Envelope;
 /// Ext field of the response that a job is not found: the store time of a dropped job of its key.
 pub const DROPPED_STORED_AT: &str = "droppedStoredAt";
 
+/// Ext field of the lookup of a group: the topic that the group is about to read.
+pub const TOPIC_TO_READ: &str = "topicToRead";
+
+/// Attribute in the settings that a sidecar gets for a plain topic which a send would create.
+pub const UNCREATED: &str = "waybill.uncreated";
+
 /// Ext field of a pop that wants more messages than `maxMsgNums` allows. Older brokers ignore it.
 pub const POP_BATCH_SIZE: &str = "batchSize";
 /// The highest [`POP_BATCH_SIZE`].

@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use http::StatusCode;
 use tokio::time::Instant;
 
+use crate::bench::clients::Clients;
+use crate::bench::fill::Messages;
 use crate::bench::http::{BatchCalls, Delivery, unreadable};
 use crate::bench::load::{CallFailure, Plan, Record};
 use crate::bench::measurement::{Measurement, conclude};
@@ -66,6 +69,9 @@ impl Args {
         }
         let calls = Arc::new(BatchCalls::new(load, self.results));
         let endpoint = &self.options.endpoint.endpoint;
+        if !self.next {
+            self.create_topic().await?;
+        }
         let mut sessions = Vec::new();
         if self.calls == Calls::ReceiveAck {
             self.empty_topic(&calls).await?;
@@ -95,6 +101,18 @@ impl Args {
             return Ok((report, record));
         }
         self.round(calls, sessions, messages, format).await
+    }
+
+    /// Creates a missing topic over gRPC. HTTP would make a job queue, unfit for other scenarios.
+    async fn create_topic(&self) -> Result<(), Failure> {
+        let Options { load, endpoint } = &self.options;
+        let found = Http1Client::new(&endpoint.endpoint).find_topic(&load.topic).await;
+        if matches!(found, Ok((StatusCode::NOT_FOUND, _)))
+            && let Some(client) = Clients::producers(&self.options).await?.for_worker(0)
+        {
+            client.send(vec![Messages::new(&self.options).next()]).await?;
+        }
+        Ok(())
     }
 
     /// Acknowledges what earlier runs have left, which also creates the group.

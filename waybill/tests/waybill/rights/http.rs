@@ -108,7 +108,7 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
 
 #[tokio::test]
 async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("t");
     let document = call(&rig, "", "GET /v1/openapi.json", &json!({}));
     let calls = document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
         methods.as_object().unwrap().iter().map(move |call| (path, call))
@@ -196,7 +196,7 @@ async fn guesses_of_a_secret_key_are_slowed_down() {
 
 #[tokio::test]
 async fn messages_pass_between_http_and_remoting() {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("own");
     rig.send(&rig.ports[1], "root", "").await;
     assert_eq!(call(&rig, "root:s", RECEIVE, &json!({}))["messages"][0]["body"], "body");
     // Sends rotate over the queues, and the pull reads the first.

@@ -39,7 +39,7 @@ fn status(rig: &Guarded, preamble: &str, login: &str) -> u16 {
 
 #[tokio::test]
 async fn guesses_over_http_are_slowed_in_each_form_but_repeats_lock_nobody_out() {
-    let rig = Guarded::with_configs("{}", STRICT).await;
+    let rig = Guarded::with_configs("{}", STRICT).await.with_topic("t");
     for _ in 0..TRIES {
         assert_ne!(status(&rig, "", &basic("team", "old")), 200);
         assert_eq!(status(&rig, "", &basic("team", "s")), 200);
@@ -84,7 +84,7 @@ async fn a_connection_with_wrong_signatures_is_slowed_and_its_neighbours_are_not
 
 #[tokio::test]
 async fn by_default_the_guesses_of_a_neighbour_stop_no_right_key() {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("t");
     let via = |client: u8| format!("PROXY TCP4 127.0.1.{client} 127.0.0.1 4000 8081\r\n");
     assert!((0..TRIES).any(|key| status(&rig, &via(1), &basic("team", &key.to_string())) == 429));
     assert_eq!(status(&rig, &via(2), &basic("team", "s")), 200);

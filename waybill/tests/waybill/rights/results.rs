@@ -32,7 +32,7 @@ fn settle(rig: &Guarded, message: &Value, action: &str, body: &Value) {
 
 /// Returns a server on which this many jobs with the secret have succeeded in `g`.
 async fn with_results(count: usize) -> Guarded {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("t");
     rig.run("root", "group create g --results on").ok();
     for _ in 0..count {
         let properties = json!({ "token": SECRET });

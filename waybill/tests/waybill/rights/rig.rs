@@ -97,6 +97,12 @@ impl Guarded {
         Self { waybill, ports, transport, _dir: dir }
     }
 
+    /// Creates a plain topic, where a first send over HTTP would make a job queue.
+    pub(super) fn with_topic(self, name: &str) -> Self {
+        self.run("root", &format!("topic create {name} --type mixed")).ok();
+        self
+    }
+
     pub(super) async fn call(&self, port: &str, user: &str, mut command: Command) -> Command {
         Credentials::new(user, "s").sign(&mut command);
         self.transport.call(port, command, Duration::from_secs(60)).await.expect("a response")

@@ -29,7 +29,7 @@ const CHANGES: [&str; 6] = [
 
 #[tokio::test]
 async fn a_team_looks_after_its_own_group() {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("t").with_topic("hidden");
     let post = |user: &str, path: &str, body| call(&rig, user, &format!("POST /v1/{path}"), &body);
     rig.run("root", "group create g --results on").ok();
     for (key, end, body) in [

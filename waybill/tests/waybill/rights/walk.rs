@@ -152,7 +152,7 @@ const COMMAND_REQUESTS: &[(&[i32], &str)] = &[
 
 #[tokio::test]
 async fn every_request_of_a_command_rejects_a_user_who_lacks_one_right() {
-    let rig = Guarded::start().await;
+    let rig = Guarded::start().await.with_topic("t");
     super::http::running_job(&rig, "k");
     let is_rejected = async |user: &str, code: i32, fields: &str| {
         let request = Command { ext: command(code, fields).ext, ..Command::request(code) };

@@ -58,8 +58,7 @@ class Topics:
     def get(self, name: str) -> Topic:
         usual = self._client._channel(QueueSpec("celery"), is_blocking=False).transport
         if (usual, name) not in self._topics:
-            plain = Transport(usual.endpoint, is_blocking=False, for_queues=False)
-            self._topics[usual, name] = Topic(QueueSpec(quote(name)), plain, self._client._channel)
+            self._topics[usual, name] = Topic(QueueSpec(quote(name)), usual, self._client._channel)
             self._topics[usual, name].timeout = self._patience
         return self._topics[usual, name]
 

@@ -62,8 +62,7 @@ final class Connection {
   }
 
   Map<String, String> headers() {
-    // With this header, the server reports a missing queue instead of creating a plain topic.
-    Map<String, String> headers = new HashMap<>(Map.of("waybill-queue", "true"));
+    Map<String, String> headers = new HashMap<>();
     if (authorization != null) {
       headers.put("authorization", authorization);
     }
