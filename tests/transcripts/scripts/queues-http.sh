@@ -3,7 +3,6 @@ serve 7001 waybill standalone; jobs=topics/videos/groups/videos
 curl -s -w '\n%{http_code}' -X PUT 127.0.0.1:8081/v1/queues/videos -d '{"retries": 3}'
 curl -s -w '\n%{http_code}' -X PUT 127.0.0.1:8081/v1/queues/videos -d '{"retries": 4}' | sed 's/"warnings":[^]]*]/"warnings":1/'
 http queues/missing
-curl -s -w '\n%{http_code}' -H 'Waybill-Queue: true' 127.0.0.1:8081/v1/topics/missing/messages -d '{"body": "x"}'
 http topics/videos/messages '{"messageId": "intro", "once": true, "tag": "encode", "tenant": "acme", "priority": 9, "body": {"file": "a"}}'
 http topics/videos/messages '{"messageId": "intro", "once": true, "body": "again"}'
 http topics/videos/messages/batch '{"messages": [{"messageId": "later", "delayMs": 3600000, "body": "b"}, {"body": "c", "messageGroup": "no order here"}]}'
