@@ -369,6 +369,7 @@ def test_a_join_outlasts_a_flood(stack, tmp_path):
     site, begun = Site(stack, tmp_path, banner["endpoint"]), []
     parents, children = site.queue(), site.queue("children")
     last = echo_on(later := site.queue("later"))
+    command.waybill("topic", "create", "flood", "--retention", "1h", "--broker", banner["broker"])
 
     @children.job
     def child(job, letter):
