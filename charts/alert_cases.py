@@ -171,7 +171,7 @@ def outcomes(**timelines: Timeline) -> list[Series]:
 REFUSED = "waybill_sends_refused_total"
 SIDECAR_REFUSED = "waybill_sidecar_sends_refused_total"
 INVALID = {"topic": "orders", "reason": "invalid"}
-FULL_TOPIC = {"topic": "orders", "limit": "log"}
+FULL_TOPIC = {"topic": "orders", "limit": "log", "consumer_group": "billing"}
 NO_SPACE = {"topic": "orders", "reason": "no_space"}
 BY_READER = ("namespace", "topic", "consumer_group")
 SHOP = {"namespace": "shop"}
@@ -179,7 +179,6 @@ OPERATORS = {"namespace": "waybill"}
 BACKLOG = Series("rocketmq_consumer_ready_messages", BROKER | READER, step(0, 7))
 IN_FLIGHT = "rocketmq_consumer_inflight_messages"
 OTHER_TOPIC = PEER | GROUP | {"topic": "refunds"}
-UNREAD = "waybill_retention_unread_soon"
 DELIVERED = "rocketmq_messages_out_total"
 DROPPED = "waybill_sidecar_receipts_dropped_total"
 ADMISSIONS = "waybill_operator_admissions_total"
@@ -238,20 +237,6 @@ CASES: dict[str, list[Case]] = {
         "waybill_retention_segments_held_back", BROKER | {"promised": "lease"}, 0, 2, 360,
         ("namespace", "pod"),
     ),
-    "WaybillUnreadMessagesExpire": [
-        Fires(
-            300, only(BROKER, "namespace", "pod") | READER,
-            one(UNREAD, BROKER | READER, step(None, 7)),
-            annotations={"description": "Retention soon drops 7 messages that consumer group "
-                                        "billing has not finished."},
-        ),
-        Fires(
-            300, only(BROKER, "namespace", "pod") | {"topic": "orders"},
-            one(UNREAD, BROKER | READER | {"consumer_group": ""}, step(None, 7)),
-            annotations={"description": "Retention soon drops 7 messages that no group reads."},
-        ),
-        Silent(one(UNREAD, BROKER | READER, step(None, 7, 5))),
-    ],
     "WaybillUnreadMessagesDropped": lazy_counter(
         "waybill_retention_unread_dropped_total", READER, BROKER, SHOP | READER
     ),
@@ -264,7 +249,7 @@ CASES: dict[str, list[Case]] = {
     "WaybillTopicFull": [
         *gauge(
             "waybill_topic_full", BROKER | FULL_TOPIC, None, 1, 15,
-            ("namespace", "topic", "limit"),
+            ("namespace", "topic", "limit", "consumer_group"),
         ),
         Silent([
             Series("waybill_topic_full", BROKER | FULL_TOPIC, step(None, 1)),

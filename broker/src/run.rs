@@ -14,10 +14,10 @@ use waybill_ops::config::Validate;
 use crate::Broker;
 use crate::broker::unusable;
 use crate::config::{BrokerConfig, EffectiveConfig};
+use crate::core::DeliveryStep;
 use crate::core::retention::RetentionReport;
 use crate::core::settle::grace::OutageWatch;
 use crate::core::settle::write_watch::{WATCH_INTERVAL, WriteWatch};
-use crate::core::{DeliveryStep, UnreadCount};
 use crate::error::BrokerError;
 use crate::gate::Gate;
 use crate::rates::SAMPLE_MS;
@@ -331,7 +331,6 @@ impl Broker {
                         None
                     }
                 };
-                self.retention().update_forecast().await;
                 let full = self.core().state.store().health() == Health::DiskFull;
                 log_at = Instant::now() + pause(report, full);
             }
@@ -365,14 +364,6 @@ impl Broker {
             return Ok(0);
         }
         self.retention().apply_topic_retention().await
-    }
-
-    /// Returns the unread messages that retention will drop soon, and logs hourly warnings.
-    ///
-    /// # Errors
-    /// The store cannot be read.
-    pub async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
-        self.retention().forecast_unread().await
     }
 }
 

@@ -12,7 +12,6 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use waybill_protocol::blocked::Waiting;
 
 use crate::Broker;
-use crate::core::UnreadCount;
 use crate::core::ledger::Counts;
 use crate::core::retention::PinReason;
 use crate::metrics::{ByGroup, ByTopic, ByTopicAndGroup};
@@ -379,18 +378,6 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
             None,
             MetricType::Gauge,
         )?)?;
-    }
-    let help = "Messages that retention drops soon though the group has not finished them";
-    let mut family = encoder.encode_descriptor(
-        "waybill_retention_unread_soon",
-        help,
-        None,
-        MetricType::Gauge,
-    )?;
-    for UnreadCount { topic, group, messages } in broker.retention().expiring() {
-        let labels = ByTopicAndGroup { topic, consumer_group: group };
-        ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX))
-            .encode(family.encode_family(&labels)?)?;
     }
     let report = broker.retention().report();
     let help = "Segments that stay beyond the log's space limit, because pinned messages fill them";

@@ -14,6 +14,8 @@ use crate::metrics::ByTopic;
 struct ByLimit {
     topic: String,
     limit: &'static str,
+    /// The group that holds the topic's space in a full log, if one does.
+    consumer_group: String,
 }
 
 pub(crate) fn encode(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -44,7 +46,8 @@ pub(crate) fn encode(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> fm
         encoder.encode_descriptor("waybill_topic_full", help, None, MetricType::Gauge)?;
     for usage in topics {
         if let Some(refusal) = usage.alarming_refusal() {
-            let labels = ByLimit { topic: usage.topic, limit: refusal.label() };
+            let consumer_group = usage.holder.map(|holder| holder.group).unwrap_or_default();
+            let labels = ByLimit { topic: usage.topic, limit: refusal.label(), consumer_group };
             gauge(1).encode(family.encode_family(&labels)?)?;
         }
     }

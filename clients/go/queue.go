@@ -33,7 +33,7 @@ type QueueOptions struct {
 	StallTimeout           time.Duration // the longest time without progress or a checkpoint
 	ExpireAfter            time.Duration // no attempt begins later than this after a job is due
 	LateAfter              time.Duration // a job that waits longer raises an alert, and still runs
-	KeepFailed             time.Duration // a failed job can be redriven; by default for 30 days
+	KeepFailed             time.Duration // a failed job is dropped after this; by default never
 	KeepResults            time.Duration // a result stays at least, however short space is
 	ConcurrencyLimit       int           // the most running jobs, over all workers
 	TenantConcurrencyLimit int           // the same for each tenant

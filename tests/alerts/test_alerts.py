@@ -95,14 +95,14 @@ def arrange_queues(waybill: Waybill) -> None:
 
 
 def arrange_refusals(waybill: Waybill) -> None:
-    create(waybill, "refusing", 1, topic="--unfinished keep")
+    create(waybill, "refusing", 1)
     waybill.work("refusing", ENDLESS)
     until("the log is full", lambda: not waybill.send("refusing", 40, 90_000, may_fail=True))
     waybill.repeat(1, lambda: waybill.send("refusing", 1, 90_000, may_fail=True))
 
 
 def arrange_drops(waybill: Waybill, prometheus: Prometheus) -> None:
-    create(waybill, "dropping", 1)
+    create(waybill, "dropping", 1, topic="--unfinished drop")
     waybill.work("dropping", "while [ ! -e go ] && kill -0 $PPID; do sleep 1; done")
     waybill.send("dropping", 150, 90_000)
     until("jobs are dropped", lambda: prometheus.query("waybill_retention_unread_dropped_total"))

@@ -182,12 +182,14 @@ def signed(access_key, secret_key, fields, body=b""):
     return fields | {"Signature": base64.b64encode(signature).decode()}
 
 
-def topic_header(topic, message_type="NORMAL", queues=4):
+def topic_header(topic, message_type="NORMAL", queues=4, drops=False):
     """Header of UPDATE_AND_CREATE_TOPIC; message_type None leaves the attribute away."""
     header = {"topic": topic, "defaultTopic": "TBW102", "readQueueNums": queues, "writeQueueNums": queues,
               "perm": 6, "topicFilterType": "SINGLE_TAG", "topicSysFlag": 0, "order": "false"}
     if message_type:
         header["attributes"] = f"+message.type={message_type}"
+    if drops:
+        header["attributes"] += ",+waybill.keep.unfinished=false"
     return header
 
 
@@ -243,8 +245,8 @@ class Admin:
         entries = (table.get("brokerAddrTable") or {}).values()
         return [e["brokerAddrs"]["0"] for e in entries if "0" in e.get("brokerAddrs", {})]
 
-    def create_topic(self, topic, message_type="NORMAL", queues=4):
-        self._make(UPDATE_AND_CREATE_TOPIC, topic_header(topic, message_type, queues))
+    def create_topic(self, topic, message_type="NORMAL", queues=4, drops=False):
+        self._make(UPDATE_AND_CREATE_TOPIC, topic_header(topic, message_type, queues, drops))
 
     def create_group(self, group, **settings):
         self._make(UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, group_body(group, **settings))

@@ -71,7 +71,6 @@ pub use settle::outcome::{Effect, Effects, WorkerReport};
 pub use settle::send_back::SendBack;
 pub use state::State;
 pub(crate) use state::filter::Filter;
-pub use state::floor::UnreadCount;
 pub use state::positions::Match;
 pub use workers::ExpiredWorker;
 

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::internal::job_queue::{OwnSettings, Versions, held_tenants, is_queue_group};
+use waybill_protocol::internal::job_queue::{
+    CodeRecord, OwnSettings, Versions, held_tenants, is_queue_group,
+};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_store::KeyHash;
 
@@ -70,6 +72,7 @@ pub(crate) fn held_keys(config: &SubscriptionGroupConfig) -> Option<Arc<BTreeMap
 
 /// Decodes a row, or returns the reason why it is unreadable.
 pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<GroupInfo, String> {
-    let info = settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())?;
+    let mut info = settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())?;
+    CodeRecord::remove_former_default(&mut info.config);
     Ok(GroupInfo { held_keys: held_keys(&info.config), ..info })
 }

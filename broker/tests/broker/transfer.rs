@@ -488,7 +488,7 @@ async fn a_lost_shipment_leaves_every_kind_of_message_deliverable() {
 }
 
 #[tokio::test]
-async fn a_target_near_its_retention_limit_gets_nothing() {
+async fn a_target_with_a_full_log_gets_nothing() {
     let pair = Pair::new().await;
     pair.source.send("t", "m0").await;
     let log_bytes_max = 4 * pair.target.broker.config().mapped_file_size_commit_log;
@@ -496,9 +496,9 @@ async fn a_target_near_its_retention_limit_gets_nothing() {
     pair.target.broker.reconfigure(&config).unwrap();
     pair.target.topic("t", 1).await;
     let megabyte = "x".repeat(1 << 20);
-    for _message in 0..log_bytes_max / 10 * 9 / (1 << 20) + 1 {
-        pair.target.ok(Rig::send_command("t", "large", None, &megabyte)).await;
-    }
+    pair.target.broker.truncate_log().await.unwrap();
+    let large = Rig::send_command("t", "large", None, &megabyte);
+    while pair.target.call(large.clone()).await.code == response::SUCCESS {}
     pair.set_read_only(true);
     let remark = pair.source.call(pair.request()).await.remark.unwrap();
     assert!(remark.contains("give it more space"), "{remark}");

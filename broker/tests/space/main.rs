@@ -6,7 +6,6 @@
 //! - every truncation fits, with the copies of all unfinished jobs, and leaves room for acks;
 //! - if a foreign file fills the disk while the rows are written, the truncation either finishes
 //!   or keeps the spares, and finishes whenever the spares suffice;
-//! - no message of a plain topic is dropped while the log is within its limits;
 //! - a disk whose jobs have ended frees itself.
 //!
 //! `PROPTEST_CASES` sets the number of cases.
@@ -60,7 +59,7 @@ impl Broker {
             Event::Flood { batches, content, every } => {
                 for number in 0..batches {
                     let content = if number % every == 0 { content } else { Content::Finished };
-                    if content == Content::Plain || self.admits_job() {
+                    if content == Content::Droppable || self.admits_job() {
                         self.write(content);
                     }
                 }
@@ -141,31 +140,13 @@ impl Broker {
     }
 
     fn choose_early(&self, space: &SpacePlan) -> Option<Plan> {
-        if !space.is_tight {
-            return None;
-        }
-        let plain = self.volume.before(u64::MAX).find(|(_, content)| *content == Content::Plain);
-        let until = space.early_reach(plain.map_or(self.volume.end(), |(position, _)| position))?;
+        let until = space.early_reach()?;
         space.choose_early(until, self.volume.pinned(until))
-    }
-
-    fn is_within_limits(&self) -> bool {
-        let Policy { disk_max_percent, log_bytes_max, .. } = self.policy;
-        let volume = &self.volume;
-        let log_bytes = volume.segments.len() as u64 * SEGMENT;
-        let used = volume.used() - volume.spares * SEGMENT;
-        !volume.is_full()
-            && used * 100 <= volume.total * disk_max_percent
-            && (log_bytes_max == 0 || log_bytes <= log_bytes_max)
     }
 
     fn truncate(&mut self, plan: &Plan, space: &SpacePlan) {
         let Some(start) = plan.start() else { return };
         let dropped = Vec::from_iter(self.volume.before(start).map(|(_, content)| content));
-        assert!(
-            !self.is_within_limits() || !dropped.contains(&Content::Plain),
-            "a plain message is dropped within the limits"
-        );
         let spares = self.volume.spares;
         for content in &dropped {
             if matches!(content, Content::Unfinished(_)) {
@@ -223,7 +204,7 @@ fn event() -> impl Strategy<Value = Event> {
     let content = prop_oneof![
         4 => prop::sample::select(&PinReason::ALL[..]).prop_map(Content::Unfinished),
         1 => Just(Content::Finished),
-        1 => Just(Content::Plain),
+        1 => Just(Content::Droppable),
     ];
     let every = prop::sample::select(&[1, 1, 2, 5, 40][..]);
     prop_oneof![

@@ -18,8 +18,8 @@ pub(crate) enum Content {
     Unfinished(PinReason),
     /// Jobs that have ended, and their results.
     Finished,
-    /// Messages of a plain topic, which must last until the log reaches its limits.
-    Plain,
+    /// Messages of a topic that drops them, and whose sends are never refused.
+    Droppable,
     Rows,
 }
 
@@ -151,7 +151,7 @@ impl Volume {
                     Content::Unfinished(PinReason::Half) => bytes.half += BATCH,
                     Content::Unfinished(PinReason::Arrival) => bytes.arrived += BATCH,
                     Content::Unfinished(PinReason::Unfinished) => bytes.unread += BATCH,
-                    Content::Finished | Content::Plain | Content::Rows => {}
+                    Content::Finished | Content::Droppable | Content::Rows => {}
                 }
             }
             pinned.insert(segment.base, bytes);

@@ -50,7 +50,7 @@ export interface QueueOptions {
   expireAfterMs?: number | undefined;
   /** A job that waits longer raises an alert, and still runs. */
   lateAfterMs?: number | undefined;
-  /** The time for which a failed job can be redriven; by default 30 days. */
+  /** The time after which a failed job is dropped; by default it stays. */
   keepFailedMs?: number | undefined;
   /** The time for which a result stays at least, however short space is. */
   keepResultsMs?: number | undefined;

@@ -4,6 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::group_settings::Attributes;
+use crate::internal::transient::is_transient;
+use crate::names::SYSTEM_TOPIC_PREFIX;
+use crate::remoting::TopicConfig;
 
 /// The attribute with the [`MessageType`].
 pub const MESSAGE_TYPE: &str = "message.type";
@@ -11,12 +14,14 @@ pub const MESSAGE_TYPE: &str = "message.type";
 pub const RESERVE_TIME: &str = "reserve.time";
 /// The longest [`RESERVE_TIME`]: a hundred years.
 pub const RESERVE_HOURS_MAX: i64 = 876_000;
-/// The attribute that keeps messages until all groups have finished them, if `true`.
+/// The attribute that says whether messages stay until they are finished: `true` or `false`.
 pub const KEEP_UNFINISHED: &str = "waybill.keep.unfinished";
 /// The attribute with the priority of messages that have none, for the type PRIORITY.
 pub const DEFAULT_PRIORITY: &str = "waybill.priority.default";
 /// A value of [`MESSAGE_TYPE`] that stands for none.
 pub const UNSPECIFIED: &str = "UNSPECIFIED";
+/// The topic to which clients send message traces by default.
+pub const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
 
 /// The bits of a topic's `perm` and of `brokerPermission`.
 pub mod perm {
@@ -146,10 +151,35 @@ pub fn retention_hours(attributes: &Attributes) -> Option<i64> {
     attributes.get(RESERVE_TIME)?.parse().ok().filter(|hours| *hours > 0)
 }
 
-/// Returns whether a topic keeps its messages until all its groups have finished them.
+/// Returns whether a topic's attributes say that it keeps its messages until they are finished.
+///
+/// Most topics say nothing; [`TopicConfig::keeps_unfinished`] knows their default.
 #[must_use]
 pub fn keeps_unfinished(attributes: &Attributes) -> bool {
-    attributes.get(KEEP_UNFINISHED).is_some_and(|value| value == "true")
+    unfinished_choice(attributes) == Some(true)
+}
+
+/// Returns the value of [`KEEP_UNFINISHED`], if a topic has one.
+#[must_use]
+pub fn unfinished_choice(attributes: &Attributes) -> Option<bool> {
+    attributes.get(KEEP_UNFINISHED)?.parse().ok()
+}
+
+impl TopicConfig {
+    /// Returns whether Waybill's brokers keep the topic's messages until they are finished.
+    ///
+    /// They do unless the topic names a loss: by [`KEEP_UNFINISHED`], by a retention time of its
+    /// own, or by the name of a transient, trace or internal topic.
+    #[must_use]
+    pub fn keeps_unfinished(&self) -> bool {
+        unfinished_choice(&self.attributes).unwrap_or_else(|| {
+            let name = self.topic_name.as_str();
+            retention_hours(&self.attributes).is_none()
+                && !is_transient(name)
+                && name != TRACE_TOPIC
+                && !name.starts_with(SYSTEM_TOPIC_PREFIX)
+        })
+    }
 }
 
 /// Returns the priority that a topic gives to messages without one, if it accepts those.

@@ -2,7 +2,7 @@
 
 use waybill_admin::groups::PAUSED_BY_SPEC;
 use waybill_admin::{groups, topics, views};
-use waybill_protocol::group_settings::Edits;
+use waybill_protocol::group_settings::{Edits, KEEP_RESULTS};
 use waybill_protocol::internal::job_queue::SharedChange;
 use waybill_protocol::job::results;
 use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
@@ -104,7 +104,12 @@ impl GroupSettings {
         config.retry_max_times = self.retry_max_times;
         config.group_retry_policy = self.retry_policy.clone();
         config.consume_timeout_minute = self.consume_timeout_minutes;
+        let kept_results = config.attributes.get(KEEP_RESULTS.key).cloned();
         self.attributes.apply(&mut config.attributes);
+        // The default is shorter, so a spec without this would cost an adopted queue its results.
+        if let Some(time) = kept_results {
+            config.attributes.entry(KEEP_RESULTS.key.to_owned()).or_insert(time);
+        }
         config
     }
 }

@@ -8,7 +8,7 @@ use waybill_protocol::lite::{EXPIRATION, expiration_minutes};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
     DEFAULT_PRIORITY, KEEP_UNFINISHED, MESSAGE_TYPE, MessageType, RESERVE_TIME, declared_type,
-    keeps_unfinished, retention_hours,
+    retention_hours, unfinished_choice,
 };
 
 use super::{AdminError, ApplyOutcome, Change, Connection, DeleteOutcome, Site, job_queue};
@@ -34,8 +34,8 @@ pub struct TopicSettings {
     pub is_unique: bool,
     /// The priority of messages that have none.
     pub default_priority: Option<i32>,
-    /// Whether messages stay until all groups have finished them.
-    pub keeps_unfinished: bool,
+    /// Whether messages stay until all groups have finished them; `None` for the default.
+    pub keeps_unfinished: Option<bool>,
     /// Minutes after which an idle lite topic expires; `None` for never.
     pub lite_expiration_minutes: Option<i64>,
     /// The bound on unfinished jobs; `None` uses the broker's.
@@ -79,8 +79,8 @@ impl TopicSettings {
             }
             None => {}
         }
-        if self.keeps_unfinished {
-            attributes.push_str(&format!(",+{KEEP_UNFINISHED}=true"));
+        if let Some(keeps) = self.unfinished_choice(&kept) {
+            attributes.push_str(&format!(",+{KEEP_UNFINISHED}={keeps}"));
         } else if kept.attributes.contains_key(KEEP_UNFINISHED) {
             attributes.push_str(&format!(",-{KEEP_UNFINISHED}"));
         }
@@ -130,6 +130,11 @@ impl TopicSettings {
         Ok(if deleted.is_some() { DeleteOutcome::Deleted } else { DeleteOutcome::NotEmpty })
     }
 
+    /// A spec that leaves the choice out takes no `keep` away, which a retention time may need.
+    fn unfinished_choice(&self, stored: &TopicConfig) -> Option<bool> {
+        self.keeps_unfinished.or(unfinished_choice(&stored.attributes).filter(|keeps| *keeps))
+    }
+
     fn is_ordered_queue(&self) -> bool {
         self.message_type != MessageType::Priority
     }
@@ -156,7 +161,7 @@ impl TopicSettings {
             && self.optional_attributes().iter().all(is_set)
             && expiration_minutes(&config.attributes) == self.lite_expiration_minutes
             && retention_hours(&config.attributes) == self.retention_hours
-            && keeps_unfinished(&config.attributes) == self.keeps_unfinished
+            && unfinished_choice(&config.attributes) == self.unfinished_choice(config)
     }
 }
 

@@ -335,15 +335,15 @@ pub enum TlsMode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Retention {
-    /// Hours after which messages are deleted, consumed or not (fileReservedTime).
+    /// Hours after which finished messages are deleted (fileReservedTime).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 876_000))]
     pub hours: Option<i64>,
-    /// Disk usage in percent above which the oldest messages are deleted (diskMaxUsedSpaceRatio).
+    /// Disk usage in percent above which finished messages are deleted (diskMaxUsedSpaceRatio).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 100))]
     pub disk_max_percent: Option<i64>,
-    /// Log size, such as 4Gi, above which the oldest messages are deleted; 0 for no limit
+    /// Log size, such as 4Gi, above which finished messages are deleted; 0 for no limit
     /// (logBytesMax).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::amount::bytes")]

@@ -91,11 +91,13 @@ pub struct ConsumerGroupSpec {
     /// Whether each end of a job, with its result, becomes a message in the topic `%RESULT%GROUP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub results: Option<bool>,
-    /// How long a dead letter stays, in milliseconds, whatever the retention of other messages.
+    /// Milliseconds after which a dead letter is dropped. By default it stays until it is redriven
+    /// or dismissed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::KEEP_FAILED.least(), max = settings::KEEP_FAILED.most()))]
     pub keep_failed_ms: Option<i64>,
-    /// How long a result stays at least, in milliseconds, however short space is.
+    /// How long a result stays at least, in milliseconds, however short space is. If left out, the
+    /// group keeps the time that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::KEEP_RESULTS.least(), max = settings::KEEP_RESULTS.most()))]
     pub keep_results_ms: Option<i64>,

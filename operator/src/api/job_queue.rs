@@ -100,12 +100,12 @@ pub struct JobQueueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('8760h')").message("must be from 1s to 8760h"))]
     pub late_after: Option<Duration>,
-    /// How long a failed job stays. Defaults to 720h, which is 30 days.
+    /// Drops a failed job after this time. By default it stays until it is redriven or dismissed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('87600h')").message("must be from 1s to 87600h"))]
     pub keep_failed: Option<Duration>,
     /// How long a result stays at least, however short space is. Results then count against the
-    /// queue in a full log.
+    /// queue in a full log. If left out, the queue keeps the time that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('87600h')").message("must be from 1s to 87600h"))]
     pub keep_results: Option<Duration>,

@@ -130,13 +130,13 @@ pub enum Permission {
 /// How long the messages of a topic are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopicRetention {
-    /// Hours after which messages are deleted. Brokers reject a value above the Broker's
-    /// retention.hours, which is the default.
+    /// Hours after which messages are deleted, even unfinished ones unless keepUnfinished is true.
+    /// Brokers reject a value above the Broker's retention.hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 876_000))]
     pub hours: Option<i64>,
-    /// Keeps each message until all consumer groups of the topic have finished it, whatever its
-    /// age. At the disk's limit, the topic then refuses sends.
+    /// Keeps each message until all consumer groups have finished it, and refuses sends in a full
+    /// log. Defaults to true without hours. Only false ends a true that the topic has.
     #[serde(default, rename = "keepUnfinished", skip_serializing_if = "Option::is_none")]
     pub keep_unfinished: Option<bool>,
 }

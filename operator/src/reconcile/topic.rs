@@ -54,8 +54,7 @@ impl BrokerResource for Topic {
         let message_type = self.spec.message_type.on_broker();
         let lite_expiration_minutes = self.spec.lite.map(|lite| lite.expiration_minutes);
         let retention_hours = self.spec.retention.and_then(|retention| retention.hours);
-        let keeps_unfinished =
-            self.spec.retention.is_some_and(|it| it.keep_unfinished == Some(true));
+        let keeps_unfinished = self.spec.retention.and_then(|it| it.keep_unfinished);
         let is_unique = self.spec.deduplication.as_ref().is_some_and(|it| it.unique == Some(true));
         let deduplication = self.spec.deduplication.as_ref().map(|it| {
             let by = it.by.as_deref().unwrap_or(if is_unique { "key" } else { "id" });

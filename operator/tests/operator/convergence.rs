@@ -230,6 +230,10 @@ async fn a_topic_keeps_messages_for_its_own_retention_time() {
     put(json!({ "messageType": "DELAY", "retention": { "keepUnfinished": true } })).await;
     assert_eq!((keeps().as_deref(), hours()), (Some("true"), None));
     put(json!({ "messageType": "DELAY", "retention": { "hours": 12 } })).await;
+    assert_eq!(keeps().as_deref(), Some("true"), "an omission shortens nothing");
+    put(json!({ "messageType": "DELAY", "retention": { "keepUnfinished": false } })).await;
+    assert_eq!(keeps().as_deref(), Some("false"));
+    put(json!({ "messageType": "DELAY", "retention": { "hours": 12 } })).await;
     assert_eq!(keeps(), None);
 
     put(json!({ "messageType": "DELAY" })).await;

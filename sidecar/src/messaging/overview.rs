@@ -79,6 +79,9 @@ impl Messaging {
         let groups = BTreeSet::from_iter(summary.groups.iter().map(|group| group.group.clone()));
         summary.topics.retain(|(topic, ..)| sees_topic(topic));
         summary.refusing_topics.retain(|topic| sees_topic(topic));
+        summary.space_holders.retain(|(topic, group, _)| {
+            sees_topic(topic) && (group.is_empty() || groups.contains(group))
+        });
         summary.bounded_topics.retain(|topic| sees_topic(topic));
         summary.shared_client_ids.retain(|(group, _)| groups.contains(group));
         explanation.groups.retain(|group, _| groups.contains(group));
@@ -113,6 +116,7 @@ fn hide_broker(Figures { summary, explanation, fields }: &mut Figures) {
         broker_name: all.broker_name,
         instance: all.instance,
         refusing_topics: all.refusing_topics,
+        space_holders: all.space_holders,
         bounded_topics: all.bounded_topics,
         shared_client_ids: all.shared_client_ids,
         topics: all.topics,

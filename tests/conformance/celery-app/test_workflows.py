@@ -96,7 +96,7 @@ def test_a_flood_drops_no_rpc_result(place):
     server = Waybill(*place, broker=CREATING | limits)
     Deployment(*place, server.url, "rpc://").worker()
     server.reaches(result := add.delay(1, 1), "succeeded")
-    server.admin("topic create flood --queues 1")
+    server.admin("topic create flood --queues 1 --unfinished drop")
     cursor = server.call("topics/flood/messages?after=end")["cursor"]
 
     def has_dropped_messages():

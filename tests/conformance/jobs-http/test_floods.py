@@ -21,7 +21,7 @@ def cluster(stack: contextlib.ExitStack, folder: Path) -> Cluster:
 @pytest.mark.parametrize(
     ("settings", "reason"),
     [
-        ({}, "topic flood keeps unfinished messages"),
+        ({}, "waybill job cancel --queue flood"),
         ({"maxUnfinishedBytes": MIB}, "queue update flood --max-unfinished-bytes"),
     ],
     ids=["no-setting", "bound"],

@@ -47,7 +47,7 @@ def test_a_blocked_move_says_why_and_goes_on_later(homes: Homes) -> None:
     home = homes.other_than(homes.home("q"))
     # The jobs do not fit beside these messages, which they must not push out.
     command(homes.broker(home), "topic create plain")
-    for _ in range(22):
+    for _ in range(35):
         homes.sidecar.call("topics/plain/messages", LARGE)
     homes.run(f"queue move q --home {home}")
     sentence = until("the reason", lambda: reasons(homes, "q").get("move_blocked"))

@@ -20,7 +20,6 @@ DEFAULTS = {
     "retries": 5,
     "retryDelayMs": 5000,
     "maxRetryDelayMs": 3_600_000,
-    "keepFailedMs": 30 * DAY_MS,
 }
 
 

@@ -51,7 +51,7 @@ class Relay:
 def start(site: Site, **settings: object) -> Broker:
     broker = site.broker(**SMALL, **settings)
     broker.start()
-    site.admin.create_topic("jobs")
+    site.admin.create_topic("jobs", drops=True)
     complete = "SELECT 1 FROM waybill_objects WHERE name LIKE '%/reserve/7'"
     wait_for("the reserve is stored", LIMIT_S, lambda: site.sql(complete), every=0.5)
     return broker

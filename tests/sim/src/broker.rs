@@ -422,8 +422,10 @@ impl Endpoint for Arc<BrokerNode> {
 pub(crate) fn preparations(plan: &Plan, groups: &[&str]) -> Vec<Command> {
     let in_order = plan.message_groups > 0;
     let kind = in_order.then_some("FIFO").or(plan.has_levels.then_some("PRIORITY"));
+    let attributes = kind.into_iter().map(|kind| format!("+message.type={kind},"));
     let topic = CreateTopicRequestHeader {
-        attributes: kind.map(|kind| format!("+message.type={kind}")),
+        // A topic that keeps its messages would hide a downtime that counts as their age.
+        attributes: Some(attributes.chain(["+waybill.keep.unfinished=false".to_owned()]).collect()),
         ..CreateTopicRequestHeader::new(TOPIC, plan.queues)
     };
     let promised = CreateTopicRequestHeader {

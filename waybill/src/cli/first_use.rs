@@ -1,6 +1,6 @@
 //! Creates the job queue of `--queue` on first use, as the libraries do.
 //!
-//! The server would otherwise create a plain topic, which drops jobs that wait for long.
+//! The server would otherwise create a plain topic, on which no worker can run jobs.
 
 use clap::parser::ValueSource;
 

@@ -143,6 +143,13 @@ impl Client {
         }
     }
 
+    /// Returns true if the server says that a group does not exist. Other servers cannot say so.
+    pub(crate) async fn lacks_group(&self, topic: &str, group: &str) -> bool {
+        let path = format!("/v1/topics/{}/groups/{}/counts", segment(topic), segment(group));
+        let answer = self.json(Method::GET, &path, Bytes::new(), Duration::ZERO).await;
+        answer.is_err_and(|error| error.is(Code::ConsumerGroupNotFound))
+    }
+
     pub(super) async fn json(
         &self,
         method: Method,

@@ -42,6 +42,7 @@ pub(crate) fn text(hours: i64) -> String {
 pub(super) enum Unfinished {
     Drop,
     Keep,
+    Default,
 }
 
 impl Unfinished {
@@ -49,7 +50,8 @@ impl Unfinished {
     pub(super) fn set(self, attributes: &mut BTreeMap<String, String>) {
         match self {
             Self::Keep => attributes.insert(KEEP_UNFINISHED.to_owned(), "true".to_owned()),
-            Self::Drop => attributes.remove(KEEP_UNFINISHED),
+            Self::Drop => attributes.insert(KEEP_UNFINISHED.to_owned(), "false".to_owned()),
+            Self::Default => attributes.remove(KEEP_UNFINISHED),
         };
     }
 }

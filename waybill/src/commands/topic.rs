@@ -13,8 +13,8 @@ use waybill_protocol::lite;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
-    DEFAULT_PRIORITY, MessageType, declared_type, default_priority, keeps_unfinished, perm,
-    retention_hours,
+    DEFAULT_PRIORITY, MessageType, declared_type, default_priority, perm, retention_hours,
+    unfinished_choice,
 };
 
 use self::bounds::{BoundArgs, Bounds};
@@ -48,7 +48,7 @@ Examples:
   waybill topic create orders --type fifo --queues 16
   waybill topic create payments --dedup-window 10m --dedup-by key
   waybill topic create reports --unique on --type priority --queues 3 --default-priority 1
-  waybill topic create renders --unfinished keep")]
+  waybill topic create clicks --unfinished drop")]
     Create(CreateArgs),
     /// Change settings; omitted options keep their value
     #[command(after_help = "\
@@ -122,14 +122,14 @@ pub(crate) struct TopicArgs {
     /// Access that clients have; read-write for a new topic
     #[arg(long, value_enum)]
     permission: Option<Permission>,
-    /// How long messages are kept, in hours or days (12h, 3d). The broker's
-    /// fileReservedTime is both the default and the upper limit
+    /// Drop messages after this time, finished or not, in hours or days (12h, 3d). The broker's
+    /// fileReservedTime is the upper limit
     #[arg(long, value_name = "DURATION|default", value_parser = retention::parse)]
     retention: Option<Retention>,
     #[command(flatten)]
     deduplication: DedupArgs,
     /// What retention does with messages that a group has not finished. With keep, the topic
-    /// refuses sends at the disk's limit instead [default: drop]
+    /// refuses sends in a full log instead. The default is keep, or drop with --retention
     #[arg(long, value_enum)]
     unfinished: Option<Unfinished>,
     /// Time without a message after which a lite topic of this topic expires, unless a group has
@@ -191,6 +191,9 @@ pub(crate) struct Topic {
     deduplication: Option<deduplication::Settings>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_unfinished: bool,
+    /// What the topic itself says about that.
+    #[serde(skip)]
+    unfinished_choice: Option<bool>,
     #[serde(flatten)]
     bounds: Bounds,
 }
@@ -380,11 +383,12 @@ impl Broker {
 impl From<TopicConfig> for Topic {
     fn from(config: TopicConfig) -> Self {
         Self {
+            keeps_unfinished: config.keeps_unfinished(),
             name: config.topic_name,
             retention_hours: retention_hours(&config.attributes),
             deduplication: deduplication::Settings::of(&config.attributes),
             default_priority: default_priority(&config.attributes),
-            keeps_unfinished: keeps_unfinished(&config.attributes),
+            unfinished_choice: unfinished_choice(&config.attributes),
             bounds: Bounds::of(&config.attributes),
             lite_expiration_minutes: lite::expiration_minutes(&config.attributes),
             message_type: declared_type(&config.attributes).to_owned(),
@@ -420,7 +424,11 @@ impl Topic {
         let once = self.deduplication.as_ref().map(|it| format!(", {}", it.text()));
         let priority = self.default_priority.map(|level| format!(", default priority {level}"));
         let kept = kept.into_iter().chain(once).chain(priority).collect::<String>();
-        let unfinished = if self.keeps_unfinished { ", unfinished messages kept" } else { "" };
+        let unfinished = match self.unfinished_choice {
+            Some(true) => ", unfinished messages kept",
+            Some(false) => ", unfinished messages dropped",
+            None => "",
+        };
         let bounds = self.bounds.text();
         format!("type {message_type}, {queues}, {permission}{kept}{unfinished}{idle}{bounds}")
     }
@@ -432,7 +440,10 @@ impl TopicDescription {
         let all = self.broker_retention_hours?;
         let kept = retention::text(all);
         match self.topic.retention_hours {
-            None => Some(format!("\nmessages are kept for {kept}, the broker's default")),
+            None => {
+                let longer = if self.topic.keeps_unfinished { ", and until finished" } else { "" };
+                Some(format!("\nmessages are kept for {kept}, the broker's default{longer}"))
+            }
             Some(hours) if hours > all => {
                 Some(format!("\nbut this broker keeps messages for {kept} only"))
             }

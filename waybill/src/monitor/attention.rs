@@ -11,7 +11,7 @@ use super::members::Members;
 use super::reading::{Reading, Sample};
 use super::waiting::{count_text, failing_text, queue_count_text};
 
-/// A disk is reported this many percent before retention starts to drop messages early.
+/// A disk is reported this many percent before retention starts to drop finished messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
 /// More topics than this are usually the work of a producer that puts an id into the name.
 const MANY_TOPICS: usize = 10_000;
@@ -272,7 +272,7 @@ fn check_broker(summary: &Summary, notices: &mut Vec<Notice>) {
     {
         let reason = match limit {
             100 => "A full disk rejects messages.".to_owned(),
-            _ => format!("Above {limit} %, retention may drop the oldest messages early."),
+            _ => format!("Above {limit} %, finished messages go early, or sends are refused."),
         };
         notices.push(Notice::new(
             Severity::Warning,
@@ -282,9 +282,11 @@ fn check_broker(summary: &Summary, notices: &mut Vec<Notice>) {
     }
     for topic in &summary.refusing_topics {
         let title = format!("{topic} refuses sends on {name}");
-        let reason = "It keeps unfinished messages, and the log is at its limit. Let its groups \
-                      catch up, delete unused ones, or give the log more space. In PostgreSQL, \
-                      the table may have reached postgresBytesMax instead.";
+        let holder = summary.space_holders.iter().find(|(held, ..)| held == topic);
+        let reason = match holder {
+            Some((.., remedy)) => format!("The broker lacks space; {remedy}"),
+            None => "The broker lacks space.".to_owned(),
+        };
         let notice = Notice::new(Severity::Critical, title, reason);
         notices.push(Notice { topic: Some(topic.clone()), ..notice });
     }
@@ -324,12 +326,6 @@ fn check_subscription(
         remedy,
         ..Notice::new(severity, format!("{group} {title}"), reason)
     };
-    if let Some(count) = sum(|row| row.dropped_soon) {
-        let reason = format!("Retention will soon drop {} unfinished.", messages(count));
-        let notice = notice(Severity::Critical, Remedy::Group, "is about to lose messages", reason);
-        let reason = format!("Retention will soon drop {} unfinished.", jobs(count));
-        notices.push(notice.or_in_queue("is about to lose jobs", reason));
-    }
     for waiting in reasons {
         if let Some(title) = waiting.reason.alarm() {
             let remedy = if waiting.reason.needs_worker() { Remedy::Group } else { Remedy::Leases };
@@ -368,9 +364,12 @@ mod tests {
     fn a_topic_that_refuses_sends_is_critical() {
         let (broker_name, refusing_topics) = ("a".to_owned(), vec!["jobs".to_owned()]);
         let mut notices = Vec::new();
-        check_broker(&Summary { broker_name, refusing_topics, ..Summary::default() }, &mut notices);
+        let space_holders = vec![("jobs".into(), "g".into(), "delete the group g".into())];
+        let summary = Summary { broker_name, refusing_topics, space_holders, ..Summary::default() };
+        check_broker(&summary, &mut notices);
         let [notice] = &notices[..] else { panic!("{notices:?}") };
         assert_eq!(notice.title, "jobs refuses sends on a");
+        assert_eq!(notice.reason, "The broker lacks space; delete the group g");
         assert_eq!((notice.severity, notice.topic.as_deref()), (Severity::Critical, Some("jobs")));
     }
 }

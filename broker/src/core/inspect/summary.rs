@@ -1,6 +1,6 @@
 //! The counters of a whole broker, which the console samples.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use waybill_protocol::internal::job_queue::held_tenants;
 use waybill_protocol::remoting::admin::TopicCounts;
@@ -8,7 +8,6 @@ use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Sum
 
 use super::Inspector;
 use crate::core::ledger::census::{RecountBudget, RowKind};
-use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::max_attempts;
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
@@ -21,10 +20,11 @@ const BOUNDED_TOPICS_MAX: usize = 100;
 
 impl Inspector {
     /// Counts everything but the members of groups. Scans the rows of queues that changed.
-    pub(crate) fn summary(&self, expiring: &[UnreadCount]) -> Result<Summary, BrokerError> {
+    pub(crate) fn summary(&self) -> Result<Summary, BrokerError> {
         let config = self.state.config.load();
         // A cache may fill its disk without harm.
         let disk = self.state.store.disk_usage().ok().filter(|_| !self.state.store.has_objects());
+        let space_holders = self.append.space_holders();
         let mut summary = Summary {
             broker_name: config.broker_name.clone(),
             disk_percent: disk
@@ -41,12 +41,13 @@ impl Inspector {
                 Health::Failed(reason) => Some(reason),
                 Health::Fenced => Some("another broker has taken over the log".to_owned()),
             },
-            refusing_topics: self.append.refusing_topics(),
+            refusing_topics: space_holders.iter().map(|(topic, ..)| topic.clone()).collect(),
+            space_holders,
             bounded_topics: self.bounded_topics(),
             ..Summary::default()
         };
         self.summarize_topics(&mut summary);
-        self.summarize_groups(expiring, &mut summary)?;
+        self.summarize_groups(&mut summary)?;
         Ok(summary)
     }
 
@@ -74,24 +75,13 @@ impl Inspector {
         }
     }
 
-    fn summarize_groups(
-        &self,
-        expiring: &[UnreadCount],
-        summary: &mut Summary,
-    ) -> Result<(), BrokerError> {
-        let expiring: HashMap<_, _> = expiring
-            .iter()
-            .map(|unread| ((unread.group.as_str(), unread.topic.as_str()), unread.messages))
-            .collect();
+    fn summarize_groups(&self, summary: &mut Summary) -> Result<(), BrokerError> {
         let mut bytes = 0;
         for group in self.counts(None, None)? {
             bytes += group.group.len() + 64;
             let mut topics = Vec::new();
             for counts in group.topics {
-                let dropped_soon =
-                    expiring.get(&(group.group.as_str(), counts.topic.as_str())).copied();
-                let mut row = self.subscription(&group.group, counts);
-                row.dropped_soon = dropped_soon.unwrap_or(0);
+                let row = self.subscription(&group.group, counts);
                 let filters: usize = row.counts.differing_filters.iter().map(String::len).sum();
                 bytes += row.counts.topic.len() + filters + 16 * row.queue_lags.len() + 224;
                 if bytes <= BYTES_MAX {

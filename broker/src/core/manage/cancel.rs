@@ -12,7 +12,6 @@ use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::core::inspect::query::{MessageSelector, Query};
 use crate::core::ledger::Ledger;
 use crate::core::settle::outcome::ForcedEnd;
-use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
@@ -238,9 +237,9 @@ impl Manager {
         topic: &TopicInfo,
     ) -> Result<(), BrokerError> {
         // Before a topic's first worker, its jobs can still be cancelled.
-        let would_hold_keys = is_unique(&topic.config.attributes)
-            && !self.state.topic_queues(topic.id).group_topics().is_empty();
-        if (would_hold_keys || keeps_unfinished(&topic.config))
+        let has_readers = !self.state.topic_queues(topic.id).group_topics().is_empty();
+        if has_readers
+            && (is_unique(&topic.config.attributes) || topic.config.keeps_unfinished())
             && self.state.find_group_topic(group.id, topic.id).is_none()
         {
             return Err(BrokerError::IllegalOperation(format!(

@@ -16,8 +16,7 @@ fn topics_of(queue: &str) -> [String; 4] {
 impl Manager {
     /// Returns whether this broker would take the jobs of a transfer.
     pub(crate) fn has_room(&self) -> bool {
-        self.state.store.admit(Admit::Append).is_ok()
-            && self.retention.has_space_for_transfers().unwrap_or(false)
+        self.state.store.admit(Admit::Append).is_ok() && !self.append.lacks_space()
     }
 
     /// Returns whether this broker has a topic or the group of a job queue.

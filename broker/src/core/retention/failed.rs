@@ -1,9 +1,8 @@
-//! The dead letters of a group that keeps its failed jobs for a time of its own.
+//! Pins the dead letters that are neither redriven nor dismissed.
 //!
-//! They are pinned for as long as they are in their topic, which loses them after that time.
+//! Each pins only itself, so that one old failure keeps no later ones that were dealt with. Their
+//! queue begins at the oldest all the same, and has gaps after it.
 
-use waybill_protocol::internal::job_queue::keep_failed_ms;
-use waybill_protocol::names::DLQ_PREFIX;
 use waybill_store::{Pins, QueueKey};
 
 use super::Retainer;
@@ -11,23 +10,17 @@ use crate::core::state::queues::queues;
 use crate::rows::topic::TopicInfo;
 
 impl Retainer {
-    /// Returns that time, if the topic has the dead letters of such a group.
-    pub(super) fn keep_failed_ms(&self, topic: &TopicInfo) -> Option<i64> {
-        let group = self.state.catalog.group(topic.config.topic_name.strip_prefix(DLQ_PREFIX)?)?;
-        keep_failed_ms(&group.config.attributes)
-    }
-
-    /// Pins such a topic from its first dead letter that is neither redriven nor dismissed.
+    /// Adds the pins of a topic's dead letters, if it has any that it keeps.
     pub(super) fn pin_failed(&self, topic: &TopicInfo, pins: &mut Pins) {
-        if self.keep_failed_ms(topic).is_none() {
-            return;
-        }
         for queue in 0..queues(topic) {
+            let Some(kept) = self.state.kept_letters(topic, queue) else { return };
             let key = QueueKey { topic: topic.id, queue };
-            let (min, next) = self.state.store.bounds(key);
-            let open = self.state.redrive_marks.first_open(key, min..next);
-            let from = &mut pins.entry(key).or_default().from;
-            *from = Some(from.map_or(open, |from| from.min(open)));
+            let open = self.state.redrive_marks.open_among(key, kept.clone());
+            let pins = pins.entry(key).or_default();
+            pins.sparse_from = Some(open.first().copied().unwrap_or(kept.end));
+            pins.offsets.extend(open);
+            pins.offsets.sort_unstable();
+            pins.offsets.dedup();
         }
     }
 }

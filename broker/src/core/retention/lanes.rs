@@ -7,7 +7,6 @@
 use waybill_store::{Admit, Batch, Commit, QueueKey, StoreError};
 
 use super::Retainer;
-use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
@@ -29,7 +28,7 @@ impl Retainer {
     /// Gives rows to the jobs of the lanes that begin before `expire`, and are mostly finished.
     pub(super) async fn unpin_lanes(&self, expire: u64) -> Result<(), StoreError> {
         let topics = self.state.catalog.topics();
-        for topic in topics.iter().filter(|topic| keeps_unfinished(&topic.config)) {
+        for topic in topics.iter().filter(|topic| topic.config.keeps_unfinished()) {
             for of in self.state.topic_queues(topic.id).group_topics() {
                 for queue in 0..queues(topic) {
                     self.unpin_lanes_of(&of, QueueKey { topic: topic.id, queue }, expire).await?;

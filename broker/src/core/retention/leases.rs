@@ -11,7 +11,7 @@ use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Admit, Commit, QueueKey, StoreError};
+use waybill_store::{Admit, Commit, QueueKey, QueuePins, StoreError};
 
 /// Number of queue entries read at a time.
 const ENTRIES: usize = 256;
@@ -23,7 +23,7 @@ impl Retainer {
         mins: &HashMap<QueueKey, u64>,
         keep: PinScope,
     ) -> Result<(), BrokerError> {
-        let unread = self.count_unread(mins, self.state.now(), keep).await?;
+        let unread = self.count_unread(mins, keep).await?;
         self.end_messages(mins, keep).await?;
         self.report_dropped(&unread);
         Ok(())
@@ -78,7 +78,8 @@ impl Retainer {
         let mut messages = 0;
         for topic in self.state.catalog.topics() {
             let own_ms = reserved_hours(&topic.config).map(|it| it.saturating_mul(3_600_000));
-            if let Some(age_ms) = own_ms.into_iter().chain(self.keep_failed_ms(&topic)).min() {
+            if let Some(age_ms) = own_ms.into_iter().chain(self.state.keep_failed_ms(&topic)).min()
+            {
                 messages += self.drop_old_of_topic(&topic, age_ms, uptime).await?;
             }
         }
@@ -93,10 +94,15 @@ impl Retainer {
     ) -> Result<u64, BrokerError> {
         let is_old = |stored_ms| uptime.age_ms(stored_ms) > age_ms;
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
-        let (mut mins, pins) = (HashMap::new(), self.pins_of(topic, PinScope::Waiting));
+        self.find_unread_name(topic).await?;
+        let mut mins = HashMap::new();
+        let mut pins = self.pins_of(topic, PinScope::Waiting);
+        if self.outlasts_time(topic) {
+            self.pin_failed(topic, &mut pins);
+        }
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
             let key = QueueKey { topic: topic.id, queue };
-            let unread = pins.get(&key).and_then(|pins| pins.from).unwrap_or(u64::MAX);
+            let unread = pins.get(&key).and_then(QueuePins::bound).unwrap_or(u64::MAX);
             let young = self.first_younger(key, is_old).await?.min(unread);
             if young > self.state.store.bounds(key).0 {
                 mins.insert(key, young);

@@ -3,8 +3,7 @@
 use waybill_store::{Health, StoreError};
 
 use super::pass::Retention;
-use super::pins::PinScope;
-use super::space::{DiskFacts, Level, PinnedLog, Policy, SpaceFacts, log_bytes, send_limits};
+use super::space::{DiskFacts, PinnedLog, Policy, SpaceFacts, send_limits};
 use super::{Retainer, policy};
 use crate::core::append::admission::LogSpace;
 use crate::error::BrokerError;
@@ -23,7 +22,7 @@ impl Retention<'_> {
         let mut segments = self.segments_to_judge(retainer, uptime).await?;
         if !disk.is_ample(rows_bytes) && policy.disk_max_percent >= 100 {
             // No ratio frees this disk, but these segments can go without the loss of a message.
-            let first = retainer.first_unpinned(PinScope::Nothing, |_| true)?;
+            let first = retainer.first_unpinned()?;
             for segment in segments.iter_mut().filter(|segment| segment.end <= first) {
                 segment.newest_ms = None;
             }
@@ -85,16 +84,6 @@ impl Retainer {
     /// Returns true if the log is on a volume, and that is full.
     pub(super) fn is_volume_full(&self) -> bool {
         !self.state.store.has_objects() && self.state.store.health() == Health::DiskFull
-    }
-
-    /// Returns whether another broker's messages would push no unfinished one out of the log.
-    pub(in crate::core) fn has_space_for_transfers(&self) -> Result<bool, StoreError> {
-        let bytes = log_bytes(&self.state.store.segments());
-        if bytes <= self.disk_facts()?.log_limit(policy(self), bytes, Level::Transfers).bytes {
-            return Ok(true);
-        }
-        // A busy log is always at its limit. With only job queues, it then drops ended jobs.
-        Ok(!self.append.lacks_space() && self.has_only_job_queues()?)
     }
 
     /// Sets the space for sends, with what a pass has found.

@@ -13,15 +13,15 @@
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
-//! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
+//! - `unread`: reports on the unfinished messages that a topic has chosen to drop
 //!
 //! # Rules
 //! - Whole segments are dropped, oldest first, once their newest message is older than
 //!   `fileReservedTime`. Younger ones follow while the disk exceeds `diskMaxUsedSpaceRatio` or the
-//!   log exceeds `logBytesMax`. Unconsumed messages are not exempt.
+//!   log exceeds `logBytesMax`. Pinned messages are exempt.
 //! - Only uptime counts as age, so unread messages survive downtime.
-//! - Leased, delayed and half messages are pinned, and so are the unfinished messages of a topic
-//!   that keeps them. The store copies them out of the segments that it drops.
+//! - Leased, delayed and half messages are pinned, and so are unfinished messages and dead letters,
+//!   unless their topic drops them. The store copies them out of the segments that it drops.
 //! - A moved message whose lease has expired stays pinned for one more retention time, unless the
 //!   log cannot keep within its space otherwise.
 //! - Segments that mostly consist of pinned messages stay, until enough follows them that is free.
@@ -38,7 +38,6 @@
 
 mod awaited;
 mod failed;
-mod forecast;
 mod ids;
 mod kept_results;
 mod lanes;

@@ -2,7 +2,7 @@
 
 use waybill_store::StoreError;
 
-use super::space::{Level, log_bytes};
+use super::space::log_bytes;
 use super::{Retainer, policy};
 
 /// The output of all jobs may take this part of the log's space limit.
@@ -13,7 +13,7 @@ const SHARE_DIVISOR: u64 = 8;
 pub(in crate::core) struct OutputSpace {
     /// What all stored output may take.
     pub(in crate::core) share: u64,
-    /// What may be added before retention would drop an unfinished message for it.
+    /// What may be added now.
     pub(in crate::core) room: u64,
 }
 
@@ -22,23 +22,10 @@ impl Retainer {
         let store = &self.state.store;
         let disk = self.disk_facts()?;
         let bytes = log_bytes(&store.segments());
-        let limit = |level| disk.log_limit(policy(self), bytes, level).bytes;
+        let limit = disk.log_limit(policy(self), bytes).bytes;
         let disk_bytes = disk.usage.map_or(u64::MAX, |usage| usage.total);
-        let share = limit(Level::Limit).min(disk_bytes) / SHARE_DIVISOR;
-        // The log grows by whole segments.
-        let mut room = limit(Level::Transfers).saturating_sub(bytes + disk.reserved.segment);
-        if self.append.lacks_space() {
-            room = 0;
-        } else if room < share && self.has_only_job_queues()? {
-            // A busy log is always at its limit. With only job queues, it then drops ended jobs.
-            room = share;
-        }
+        let share = limit.min(disk_bytes) / SHARE_DIVISOR;
+        let room = if self.append.lacks_space() { 0 } else { share };
         Ok(OutputSpace { share, room })
-    }
-
-    /// Returns whether a truncation can drop no message of a plain topic.
-    pub(super) fn has_only_job_queues(&self) -> Result<bool, StoreError> {
-        let end = self.state.store.log_end();
-        Ok(self.first_to_keep()? >= end)
     }
 }

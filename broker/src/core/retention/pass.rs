@@ -149,6 +149,7 @@ impl Retention<'_> {
             retainer.append.forget_cancelled_delayed(space.due.end_of_expired()).await?;
         }
         retainer.unpin_lanes(expire).await?;
+        retainer.find_unread_names().await?;
         let mut choice = self.choose(&space, expire, &uptime).await?;
         let plan = &choice.plan;
         let mut report = RetentionReport::default();
@@ -224,12 +225,10 @@ impl Retention<'_> {
         &self,
         space: &SpacePlan,
         uptime: &Uptime,
-    ) -> Result<Option<Choice>, StoreError> {
+    ) -> Result<Option<Choice>, BrokerError> {
         let retainer = &*self.retainer;
-        if !space.is_tight {
-            return Ok(None);
-        }
-        let Some(until) = space.early_reach(retainer.first_to_keep()?) else { return Ok(None) };
+        let Some(until) = space.early_reach() else { return Ok(None) };
+        retainer.find_unread_names().await?;
         let mut awaited = retainer.awaited(space, uptime).await?;
         retainer.keep_results(&mut awaited, uptime)?;
         let keep = PinScope::All;

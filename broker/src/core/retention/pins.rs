@@ -1,20 +1,10 @@
-//! The queued messages that retention must keep: leased ones, and unfinished ones of some topics.
-
-use std::collections::HashSet;
-
-use waybill_protocol::internal::job_queue::is_queue_topic;
-use waybill_protocol::internal::transient::is_transient;
-use waybill_protocol::job::results;
-use waybill_protocol::names::dlq_topic;
+//! The queued messages that retention must keep: leased and unfinished ones.
 
 use super::space::Arrivals;
 use super::{Retainer, policy};
 use crate::core::ledger::Lease;
-use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::group_topic::GroupTopic;
-use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
-use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Pins, QueueKey, StoreError};
 
@@ -49,55 +39,26 @@ impl Retainer {
         pins
     }
 
-    /// Returns a position before which these topics have only pinned and unreachable messages.
-    pub(super) fn first_unpinned(
-        &self,
-        keep: PinScope,
-        counts: impl Fn(&TopicInfo) -> bool,
-    ) -> Result<u64, StoreError> {
+    /// Returns a position before which the log has only kept and unreachable messages.
+    pub(super) fn first_unpinned(&self) -> Result<u64, StoreError> {
         let mut first = self.state.store.log_end();
-        for topic in self.state.catalog.topics().into_iter().filter(|it| counts(it)) {
-            let has_pins = keep != PinScope::Nothing || keeps_unfinished(&topic.config);
-            let mut pins = if has_pins { self.pins_of(&topic, keep) } else { Pins::new() };
+        for topic in self.state.catalog.topics() {
+            let keeps = topic.config.keeps_unfinished();
+            let mut pins =
+                if keeps { self.pins_of(&topic, PinScope::Nothing) } else { Pins::new() };
             self.pin_failed(&topic, &mut pins);
-            let readers = self.state.keeping_groups(topic.id);
             let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
             for queue in 0..queues.cast_unsigned() {
                 let key = QueueKey { topic: topic.id, queue };
                 let pins = pins.remove(&key).unwrap_or_default();
-                // An open row keeps its message only for the groups that have received it.
-                let unread =
-                    readers.iter().filter_map(|it| Some(it.open_ledger()?.first_unread(queue)));
-                let unread = unread.min().unwrap_or(0);
-                let mut offset = self.state.store.bounds(key).0;
-                while offset < unread && pins.offsets.binary_search(&offset).is_ok() {
-                    offset += 1;
-                }
-                if pins.from.is_none_or(|from| from > offset) {
+                let offset = self.state.store.bounds(key).0;
+                if pins.bound().is_none_or(|bound| bound > offset) {
                     first =
                         self.state.entry(key, offset)?.map_or(first, |it| first.min(it.position));
                 }
             }
         }
         Ok(first)
-    }
-
-    /// Returns the position of the first message that must last until the log reaches its limits.
-    ///
-    /// Before that, a truncation may drop only the ended jobs of job queues, their older results,
-    /// and the older messages of transient topics.
-    pub(super) fn first_to_keep(&self) -> Result<u64, StoreError> {
-        let mut of_queues = HashSet::from([JOIN_TOPIC, IDS_TOPIC, OUTPUT_TOPIC].map(str::to_owned));
-        for topic in self.state.catalog.topics() {
-            if is_queue_topic(&topic.config.attributes) {
-                let name = &topic.config.topic_name;
-                of_queues.extend([name.clone(), dlq_topic(name), results::topic(name)]);
-            }
-        }
-        self.first_unpinned(PinScope::All, |topic| {
-            let name = &topic.config.topic_name;
-            !of_queues.contains(name) && !is_transient(name)
-        })
     }
 
     fn unpin_arrivals(&self, topic: &TopicInfo, arrivals: Arrivals, pins: &mut Pins) {
@@ -141,11 +102,14 @@ impl Retainer {
         }
         let mut pins = Pins::new();
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
-        let kept = if keeps_unfinished(&topic.config) { queues.cast_unsigned() } else { 0 };
         let key = |queue| QueueKey { topic: topic.id, queue };
-        let keeping = self.state.keeping_groups(topic.id);
+        // Before the rows, so that a message that is leased in between is among one of the two.
+        for queue in 0..queues.cast_unsigned() {
+            if let Some(first) = self.state.first_kept(topic, queue) {
+                pins.entry(key(queue)).or_default().from = Some(first);
+            }
+        }
         for group_topic in self.state.topic_queues(topic.id).group_topics() {
-            let is_keeping = keeping.iter().any(|of| of.group == group_topic.group);
             let is_pinned = self.pinned_rows(&group_topic, self.state.now(), keep);
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for (queue, offset, lease) in ledger.iter() {
@@ -154,24 +118,17 @@ impl Retainer {
                     offsets.push(offset);
                 }
             }
-            if !is_keeping {
-                continue;
-            }
-            for queue in 0..kept {
-                let from = &mut pins.entry(key(queue)).or_default().from;
-                let next = ledger.first_unread(queue);
-                *from = Some(from.map_or(next, |from| from.min(next)));
-            }
-        }
-        // Without a group, nobody has finished anything.
-        for queue in 0..kept {
-            pins.entry(key(queue)).or_default().from.get_or_insert(0);
         }
         for pins in pins.values_mut() {
             pins.offsets.sort_unstable();
             pins.offsets.dedup();
         }
         pins
+    }
+
+    /// Returns whether no time ends the unfinished messages of a topic.
+    pub(super) fn outlasts_time(&self, topic: &TopicInfo) -> bool {
+        topic.config.keeps_unfinished() && self.state.keep_failed_ms(topic).is_none()
     }
 
     /// Returns a test of whether an open row, by queue and offset, pins its message at `at_ms`.
@@ -182,8 +139,7 @@ impl Retainer {
         keep: PinScope,
     ) -> impl Fn(u32, u64, &Lease) -> bool {
         let topic = group_topic.topic;
-        let keeps =
-            self.state.catalog.topic_by_id(topic).is_some_and(|it| keeps_unfinished(&it.config));
+        let keeps = self.state.catalog.topic_by_id(topic).is_some_and(|it| self.outlasts_time(&it));
         let long_ago_ms = self.state.now().saturating_sub(policy(self).age_ms);
         move |queue, offset, lease| {
             let has_moved = || offset < self.state.store.bounds(QueueKey { topic, queue }).0;

@@ -1,17 +1,14 @@
 //! State that retention carries from one pass to the next, and across a reopened store.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::HashMap;
 
 use tokio::time::Instant;
 use tracing::info;
 
 use super::Retainer;
 use super::space::PinReason;
-use crate::core::state::floor::UnreadCount;
 use crate::rows::meta::{UPTIME, Uptime};
-use waybill_store::{Admit, Batch, Keyspace, LiveScan, QueueKey, StoreError};
+use waybill_store::{Admit, Batch, Keyspace, LiveScan, StoreError};
 
 /// The result of a retention pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,7 +34,6 @@ pub(crate) struct RetentionState {
     /// The lease time of the last update of `uptime`.
     pub(super) seen_ms: i64,
     pub(super) saved: Instant,
-    pub(super) forecast: Forecast,
     /// The first message in the log whose topic existed at the last scan.
     pub(super) living: LiveScan,
     pub(super) last: RetentionReport,
@@ -79,7 +75,6 @@ impl RetentionState {
             uptime,
             seen_ms: retainer.state.now(),
             saved: Instant::now(),
-            forecast: Forecast::default(),
             living: LiveScan { position: 0, topic: None },
             last: RetentionReport::default(),
             warned: None,
@@ -119,35 +114,5 @@ impl RetentionState {
             // No need to wait: a failed commit fails the whole store.
             drop(retainer.state.store().submit(batch));
         }
-    }
-}
-
-/// Interval between warnings for the same topic and group.
-const WARN_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// The latest forecast of unread messages to be dropped.
-#[derive(Debug, Default)]
-pub(super) struct Forecast {
-    pub(super) checked: Option<Instant>,
-    /// The expected start of the log, and the first offsets that the queues will then have.
-    pub(super) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
-    pub(super) unread: Vec<UnreadCount>,
-    pub(super) warned: BTreeMap<(String, String), Instant>,
-}
-
-impl Forecast {
-    /// Returns the entries that are due for a warning, and marks them as warned.
-    pub(super) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
-        let now = Instant::now();
-        self.warned.retain(|_, warned| now.duration_since(*warned) < WARN_INTERVAL);
-        let name = |unread: &UnreadCount| (unread.topic.clone(), unread.group.clone());
-        let pending: Vec<UnreadCount> = self
-            .unread
-            .iter()
-            .filter(|unread| !self.warned.contains_key(&name(unread)))
-            .cloned()
-            .collect();
-        self.warned.extend(pending.iter().map(|unread| (name(unread), now)));
-        pending
     }
 }

@@ -10,33 +10,28 @@ use super::Retainer;
 use super::pins::PinScope;
 use crate::core::ledger::{LITE_QUEUE, Lease};
 use crate::core::state::State;
-use crate::core::state::attributes::keeps_unfinished;
-use crate::core::state::catalog::reserved_hours;
-use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::is_bound;
 use crate::error::BrokerError;
 use crate::rows::ids::IDS_TOPIC;
 use crate::rows::join::JOIN_TOPIC;
-use crate::rows::meta::Uptime;
 use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::QueueKey;
 
-impl Retainer {
-    /// Counts unfinished messages below these offsets that retention has not dropped yet.
-    pub(crate) async fn unread(
-        &self,
-        mins: &HashMap<QueueKey, u64>,
-    ) -> Result<Vec<UnreadCount>, BrokerError> {
-        self.count_unread(mins, i64::MAX, PinScope::Waiting).await
-    }
+/// The number of messages that a group has not finished on a topic.
+pub(super) struct UnreadCount {
+    topic: String,
+    /// Without readers, this is the owner of a dead-letter topic, or else empty.
+    pub(super) group: String,
+    pub(super) messages: u64,
+}
 
-    /// Like [`Self::unread`], but omits the rows that are pinned at `at_ms`.
+impl Retainer {
+    /// Counts the unfinished messages below these offsets that are neither pinned nor dropped yet.
     pub(super) async fn count_unread(
         &self,
         mins: &HashMap<QueueKey, u64>,
-        at_ms: i64,
         keep: PinScope,
     ) -> Result<Vec<UnreadCount>, BrokerError> {
         let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
@@ -48,12 +43,12 @@ impl Retainer {
         for (topic, mut spans) in of_topic {
             spans.sort_unstable();
             let topic = self.state.catalog.topic_by_id(topic);
-            // Such dead letters end at the time that their group has chosen, and never earlier.
-            let topic = topic.filter(|topic| self.keep_failed_ms(topic).is_none());
-            let Some(topic) = topic.filter(|topic| !keeps_unfinished(&topic.config)) else {
+            // Kept dead letters end only at a time that somebody has chosen.
+            let topic = topic.filter(|topic| self.state.kept_letters(topic, 0).is_none());
+            let Some(topic) = topic.filter(|topic| !topic.config.keeps_unfinished()) else {
                 continue;
             };
-            all.extend(self.unread_of(&topic, &spans, at_ms, keep).await?);
+            all.extend(self.unread_of(&topic, &spans, self.state.now(), keep).await?);
         }
         all.retain(|unread| unread.messages > 0);
         Ok(all)
@@ -103,30 +98,6 @@ impl Retainer {
             all.push(unread(&group.config.group_name, fresh + open));
         }
         Ok(all)
-    }
-
-    /// Counts unfinished messages that have less than 1/`part` of their topic's `reserve.time`
-    /// left.
-    pub(crate) async fn unread_of_topics(
-        &self,
-        uptime: &Uptime,
-        part: i64,
-    ) -> Result<Vec<UnreadCount>, BrokerError> {
-        let mut mins = HashMap::new();
-        for topic in self.state.catalog.topics() {
-            let Some(hours) = reserved_hours(&topic.config) else { continue };
-            let old_ms = hours.saturating_mul(3_600_000 / part).saturating_mul(part - 1);
-            let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
-            for queue in 0..u32::try_from(queues).unwrap_or(0) {
-                let key = QueueKey { topic: topic.id, queue };
-                let young =
-                    self.state.first_after(key, |stored_ms| uptime.age_ms(stored_ms) > old_ms)?;
-                if young > self.state.store.bounds(key).0 {
-                    mins.insert(key, young);
-                }
-            }
-        }
-        self.unread(&mins).await
     }
 
     /// Counts and logs dropped unread messages.

@@ -11,7 +11,6 @@ use super::Settler;
 use super::dead_letters::DeadLetter;
 use crate::core::ends::LetterCause;
 use crate::core::ledger::{Ledger, SweepArgs};
-use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::expired::{ExpiredJob, ExpiredJobs};
 use crate::core::state::filter::Filter;
@@ -81,7 +80,7 @@ impl Settler {
         let mut failure = None;
         for of in swept {
             let Some(topic) = self.state.catalog.topic_by_id(of.topic) else { continue };
-            if !expires(&of) && !keeps_unfinished(&topic.config) {
+            if !expires(&of) && !topic.config.keeps_unfinished() {
                 continue;
             }
             for queue in 0..queues(&topic) {
@@ -114,7 +113,7 @@ impl Settler {
                 reader.expired = ExpiredJobs::new(state, &group, topic);
             }
             if reader.expired.is_none() {
-                if !keeps_unfinished(&topic.config) || state.store.admit(Admit::Deletion).is_err() {
+                if !topic.config.keeps_unfinished() || state.store.admit(Admit::Deletion).is_err() {
                     break;
                 }
                 // A cancelled job has no row.

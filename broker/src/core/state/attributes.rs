@@ -24,11 +24,6 @@ pub fn reserved_hours(config: &TopicConfig) -> Option<i64> {
     topic::retention_hours(&config.attributes)
 }
 
-/// Returns whether a topic keeps its messages until all its groups have finished them.
-pub(in crate::core) fn keeps_unfinished(config: &TopicConfig) -> bool {
-    topic::keeps_unfinished(&config.attributes)
-}
-
 /// Applies the changes in `text` to the `old` attributes, which are `None` for a new topic.
 ///
 /// # Errors
@@ -72,12 +67,6 @@ pub(in crate::core) fn check(attributes: &BTreeMap<String, String>) -> Result<()
     let types = MessageType::SUPPORTED.iter().map(|kind| kind.as_str());
     let types: Vec<_> = [UNSPECIFIED].into_iter().chain(types).collect();
     let has_hours = topic::retention_hours(attributes).is_some_and(|it| it <= RESERVE_HOURS_MAX);
-    if topic::keeps_unfinished(attributes) && MessageType::of(attributes) == MessageType::Lite {
-        return Err(BrokerError::InvalidParameter(format!(
-            "{KEEP_UNFINISHED} is not available for the type LITE, whose lite topics may never \
-             have a reader"
-        )));
-    }
     if expiration_minutes(attributes).is_some() && MessageType::of(attributes) != MessageType::Lite
     {
         return Err(BrokerError::InvalidParameter(format!(

@@ -9,7 +9,7 @@ use waybill_protocol::names;
 use waybill_protocol::names::{validate_group, validate_topic};
 use waybill_protocol::remoting::overrides::SLOTS;
 use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig, TopicConfig};
-use waybill_protocol::topic::RESERVE_TIME;
+use waybill_protocol::topic::{RESERVE_TIME, TRACE_TOPIC};
 
 use super::State;
 use super::catalog::MESSAGE_TYPE;
@@ -21,8 +21,6 @@ use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Commit};
 
-/// The topic to which clients send message traces by default.
-pub(crate) const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
 /// The default topic of RocketMQ's benchmark programs.
 pub(in crate::core) const BENCHMARK_TOPIC: &str = "BenchmarkTest";
 /// From this many topics on, the log warns of every thousandth that a first send creates.

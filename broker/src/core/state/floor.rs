@@ -42,14 +42,3 @@ impl RetentionFloor {
         (self.mins.load().get(&key).map_or(min, |left| min.max(*left)), next)
     }
 }
-
-/// The number of messages that a group has not finished on a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnreadCount {
-    /// The topic.
-    pub topic: String,
-    /// The group. Without readers, this is the owner of a dead-letter topic, or else empty.
-    pub group: String,
-    /// Number of messages.
-    pub messages: u64,
-}

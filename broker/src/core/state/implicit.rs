@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::TopicConfig;
+use waybill_protocol::topic::TRACE_TOPIC;
 
 use super::State;
 use super::catalog::QUEUES_MAX;
-use super::create::{BENCHMARK_TOPIC, TRACE_TOPIC, topic_config};
+use super::create::{BENCHMARK_TOPIC, topic_config};
 use crate::error::BrokerError;
 
 impl State {

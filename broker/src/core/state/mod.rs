@@ -16,6 +16,7 @@
 //! - `job_stats`, `function_stats`, `function_table`, `counters`: outcomes and times
 //! - `job_index`: the index of jobs by tenant, function and cause
 //! - `notes`, `undue`, `journal`, `group_copies`, `first_stored`: facts about single messages
+//! - `keeping`: the messages that stay until they are finished
 //! - `joins`: the jobs that wait for their children
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
@@ -47,6 +48,7 @@ pub(crate) mod job_message;
 pub(crate) mod job_stats;
 pub(crate) mod joins;
 pub(crate) mod journal;
+mod keeping;
 pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
 pub(crate) mod line;

@@ -133,7 +133,7 @@ fn add_work_limits(broker: &Broker, rows: &mut [LeaseRow]) {
 fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
     static PROCESS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let core = broker.core();
-    let mut summary = core.inspect.summary(&broker.retention().expiring())?;
+    let mut summary = core.inspect.summary()?;
     summary.instance = format!("{:x}", PROCESS.hash_one(&broker.config().store_path_root_dir));
     summary.wrong_key_users = waybill_ops::access::users_with_wrong_keys();
     summary.wrong_keys_at_sidecars = broker.clients().wrong_keys.recent(broker.now());

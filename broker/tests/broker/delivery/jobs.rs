@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{own, request, response};
-use waybill_protocol::remoting::{Command, CreateTopicRequestHeader, SubscriptionGroupConfig};
+use waybill_protocol::remoting::{Command, SubscriptionGroupConfig};
 use waybill_store::Keyspace;
 
 use crate::jobs::{cancel, command};
@@ -14,9 +14,8 @@ const MINUTE: i64 = 60_000;
 #[tokio::test]
 async fn a_cancel_makes_no_group_a_reader_of_a_topic_that_keeps_its_messages() {
     let rig = rig_with(16, false, &["a"]).await;
-    let attributes = Some("+waybill.keep.unfinished=true".to_owned());
-    let header = CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
-    rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+    rig.group("other").await;
+    rig.pop("other", "t", 1, MINUTE).await;
     assert!(rig.call(cancel("a")).await.remark.unwrap().contains("has never read t"));
     assert_eq!(rig.pop("g", "t", 1, MINUTE).await.len(), 1);
     rig.ok(cancel("a")).await;

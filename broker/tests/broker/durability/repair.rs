@@ -37,7 +37,7 @@ async fn send(rig: &Rig, id: &str, property: &str, value: &str) {
 
 /// Lets retention move all that is pinned, and drop the rows that it has restated.
 async fn move_pinned(rig: &Rig) {
-    rig.topic("noise", 1).await;
+    rig.dropping_topic("noise").await;
     for _ in 0..12 {
         rig.ok(Rig::send_command("noise", "noise", None, &"x".repeat(200_000))).await;
     }

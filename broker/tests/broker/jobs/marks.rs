@@ -85,7 +85,7 @@ async fn a_reset_skips_the_backlog_of_a_tenant_but_not_the_successes_among_it() 
 #[tokio::test]
 async fn every_end_outlasts_the_truncation_from_which_another_group_keeps_its_message() {
     let rig = crate::durability::repair::small_rig();
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group_with(group("g", &[RESULTS])).await;
     let ends = ["succeeded", "failed", "cancelled", SKIPPED];
     for id in ends {
@@ -94,14 +94,14 @@ async fn every_end_outlasts_the_truncation_from_which_another_group_keeps_its_me
     report(&rig, &next(&rig).await, success("42")).await;
     report(&rig, &next(&rig).await, failure("no")).await;
     rig.ok(cancel("cancelled")).await;
-    rig.topic("noise", 1).await;
+    rig.dropping_topic("noise").await;
     for _ in 0..12 {
         rig.ok(Rig::send_command("noise", "noise", None, &"x".repeat(200_000))).await;
     }
     rig.clock.advance(73 * 60 * MINUTE);
     rig.group("slow").await;
     assert_eq!(rig.pop("slow", "t", 4, MINUTE).await.len(), 4);
-    assert_eq!(rig.broker.truncate_log().await.unwrap().moved, 4);
+    assert_eq!(rig.broker.truncate_log().await.unwrap().moved, 5, "and the dead letter");
     rig.broker.apply_topic_retention().await.unwrap();
     let rig = rig.reopen();
     assert_eq!(status(&rig, "succeeded").await.result, None);

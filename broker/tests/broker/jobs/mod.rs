@@ -28,7 +28,7 @@ const MINUTE: i64 = 60_000;
 const RETRY_NOW: JobOutcome = JobOutcome::Retry { delay_ms: Some(0) };
 
 /// Returns a group with two attempts and these switches on.
-fn group(name: &str, switches: &[Setting]) -> SubscriptionGroupConfig {
+pub(crate) fn group(name: &str, switches: &[Setting]) -> SubscriptionGroupConfig {
     let attributes = switches.iter().map(|it| (it.key.to_owned(), "true".to_owned())).collect();
     SubscriptionGroupConfig {
         group_name: name.into(),

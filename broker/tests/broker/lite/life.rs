@@ -55,16 +55,24 @@ async fn retention_shortens_a_lite_topic_and_ends_it_with_its_last_message() {
 }
 
 #[tokio::test]
-async fn retention_warns_of_unread_names_behind_one_that_was_read() {
-    let rig = prepared(Rig::new(), "+reserve.time=1", &[]).await;
-    send(&rig, "a0 a1 b0 n0 c0 n1").await;
+async fn a_parent_keeps_unread_names_behind_one_that_was_read() {
+    let small = crate::durability::repair::small_rig();
+    let rig = prepared(small, "+lite.topic.expiration=10000", &[]).await;
+    let truncate = async |rig: &Rig, names: &[&str]| {
+        crate::retention::next_round(rig).await;
+        pass(rig, 0, names).await;
+    };
+    send(&rig, "c0 a0 a1 n0 c1").await;
     subscribe(&rig, "c", &["c"]).await;
-    assert_eq!(drain(&rig, "c").await, "c0");
-    pass(&rig, 52, &["a", "b", "c"]).await;
-    send(&rig, "a2").await;
-    let unread = rig.broker.forecast_unread().await.unwrap();
-    let counts: Vec<_> = unread.iter().map(|it| (it.group.as_str(), it.messages)).collect();
-    assert_eq!(counts, [("g", 3)], "a0, a1 and b0; nobody reads n");
+    assert_eq!(drain(&rig, "c").await, "c0 c1");
+    truncate(&rig, &["a", "c"]).await;
+    let rig = rig.reopen();
+    assert_eq!(drain(&rig, "c").await, "a0 a1");
+    truncate(&rig, &[]).await;
+    assert_eq!(count(&rig).await, 2, "nobody has read n, and c follows it");
+    // The expiry of n names its loss.
+    truncate(&rig, &[]).await;
+    assert_eq!(crate::retention::next_round(&rig).await.moved, 0);
 }
 
 #[tokio::test]

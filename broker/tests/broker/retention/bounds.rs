@@ -34,7 +34,10 @@ async fn waiting_running_and_delayed_jobs_count_until_the_slowest_group_has_ende
     assert_eq!(flood(&rig, &job).await.0, 0);
     dropped(&rig).await;
     assert_eq!(metric(&rig, "waybill_topic_unfinished_messages{topic=\"t\"}"), 6);
-    assert_eq!(metric(&rig, "waybill_topic_full{topic=\"t\",limit=\"jobs\"}"), 1);
+    assert_eq!(
+        metric(&rig, "waybill_topic_full{topic=\"t\",limit=\"jobs\",consumer_group=\"\"}"),
+        1
+    );
     finish(&rig, "g", 2).await;
     assert_eq!(flood(&rig, &job).await.0, 2);
     cancel_all(&rig).await;

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use crate::support::objects;
 use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
-use crate::support::{Got, Rig};
+use crate::support::{DROP, Got, Rig};
 use parking_lot::Mutex;
 use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::{Command, SendMessageResponseHeader};
+use waybill_protocol::remoting::{Command, CreateTopicRequestHeader, SendMessageResponseHeader};
 
 const CYCLES: u32 = 25;
 const SEGMENT: u64 = 1 << 20;
@@ -57,6 +57,11 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
         let client = Client::connect(broker.address).await;
         if cycle == 0 {
             prepare(&client, 4, &["g", "holder"]).await;
+            let attributes = Some(DROP.to_owned());
+            let topic =
+                CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 4) };
+            let update = Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic);
+            assert_eq!(client.call(update).await.unwrap().code, response::SUCCESS);
         }
         let sends = objects::warm_up(150, || seen.lock().offsets.values().map(HashSet::len).sum());
         let acks = objects::warm_up(10, || seen.lock().acked.len());

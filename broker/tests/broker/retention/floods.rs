@@ -28,7 +28,10 @@ async fn the_largest_topic_is_refused_first() {
     rig.send("small", "before a pass").await;
     dropped(&rig).await;
     assert_eq!(refusing_topics(&rig).await, serde_json::json!(["t"]));
-    assert_eq!(metric(&rig, "waybill_topic_full{topic=\"t\",limit=\"log\"}"), 1);
+    assert_eq!(
+        metric(&rig, "waybill_topic_full{topic=\"t\",limit=\"log\",consumer_group=\"g\"}"),
+        1
+    );
     let (second, reason) = flood(&rig, &message("second", BODY, &[])).await;
     assert!((5..first / 2).contains(&second) && reason.contains("topic second"), "{second}");
     let (children, _) = flood(&rig, &message("t", BODY, &[(DEPTH, "1")])).await;

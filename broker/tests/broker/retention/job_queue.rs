@@ -20,6 +20,13 @@ pub(super) async fn create(rig: &Rig, settings: &Settings) {
     rig.ok(QueueRequest::Complete(Box::new(definition)).command()).await;
 }
 
+pub(super) fn keeping_failed(days: i64) -> Settings {
+    let mut settings = Settings::default();
+    let field = FIELDS.iter().find(|field| field.name == "keepFailedMs").unwrap();
+    settings.set(field, &(days * DAY).into()).unwrap();
+    settings
+}
+
 /// Ends the next job.
 pub(super) async fn end(rig: &Rig, outcome: JobOutcome) {
     let got = rig.pop("t", "t", 1, HOUR).await.pop().expect("a job");
@@ -45,9 +52,9 @@ async fn pass(rig: &Rig, ms: i64) {
 }
 
 #[tokio::test]
-async fn a_failed_job_stays_for_30_days_and_a_waiting_one_for_good() {
+async fn a_failed_job_stays_for_the_chosen_time_and_a_waiting_one_for_good() {
     let mut rig = rig();
-    create(&rig, &Settings::default()).await;
+    create(&rig, &keeping_failed(30)).await;
     for (id, outcome) in [("failed", JobOutcome::Fail), ("done", JobOutcome::Succeed)] {
         assert!(!is_repeat(&rig, id).await);
         end(&rig, outcome).await;
@@ -63,7 +70,6 @@ async fn a_failed_job_stays_for_30_days_and_a_waiting_one_for_good() {
     assert_eq!((failed.state, failed.error.as_deref()), (JobState::Failed, Some("broken")));
     assert!(is_repeat(&rig, "failed").await && is_repeat(&rig, "waiting").await);
     assert!(status(&rig, "done").await.is_none());
-    assert!(rig.broker.forecast_unread().await.unwrap().iter().all(|it| it.topic != "%DLQ%t"));
     pass(&rig, 2 * HOUR).await;
     assert_eq!(bounds(&rig, "%DLQ%t").await, (1, 1));
     assert_eq!(next_round(&rig).await.moved, 1);
@@ -72,14 +78,12 @@ async fn a_failed_job_stays_for_30_days_and_a_waiting_one_for_good() {
 }
 
 #[tokio::test]
-async fn a_queue_sets_that_time_and_a_redrive_needs_only_the_dead_letter() {
-    let (rig, mut settings) = (rig(), Settings::default());
-    let field = FIELDS.iter().find(|field| field.name == "keepFailedMs").unwrap();
-    settings.set(field, &(100 * DAY).into()).unwrap();
-    create(&rig, &settings).await;
+async fn by_default_it_stays_until_it_is_redriven_which_needs_only_the_dead_letter() {
+    let rig = rig();
+    create(&rig, &Settings::default()).await;
     rig.send("t", "failed").await;
     end(&rig, JobOutcome::Fail).await;
-    pass(&rig, 90 * DAY).await;
+    pass(&rig, 4_000 * DAY).await;
     assert_eq!(next_round(&rig).await.moved, 1);
     rig.redrive("t").await;
     assert_eq!(rig.drain_in_order("t", "t").await, ["failed"]);
@@ -225,7 +229,7 @@ async fn the_result_of_a_child_outlasts_its_retention_while_another_broker_is_do
         config.log_bytes_max = 4 * SEGMENT;
     });
     create(&rig, &Settings::default()).await;
-    rig.topic("noisy", 1).await;
+    rig.dropping_topic("noisy").await;
     rig.ok(send("root/a/0", &[(PARENT, "t/root")])).await;
     end(&rig, JobOutcome::Succeed).await;
 
@@ -292,7 +296,7 @@ pub(super) async fn displace(rig: &Rig) {
 async fn a_chosen_id_outlasts_its_result_until_the_retention_time_ends() {
     let mut rig = rig_of(4);
     create(&rig, &Settings::default()).await;
-    rig.topic("noisy", 1).await;
+    rig.dropping_topic("noisy").await;
     let once = |id, own: &[(&str, &str)]| Command { code: own::SEND_ONCE, ..send(id, own) };
     rig.ok(once("order", &[(properties::TAGS, "charge")])).await;
     rig.ok(once("child", &[(PARENT, "t/root")])).await;
@@ -325,7 +329,7 @@ async fn a_chosen_id_outlasts_its_result_until_the_retention_time_ends() {
 async fn a_small_queue_keeps_its_results_through_the_flood_of_another() {
     let rig = rig_of(4);
     create(&rig, &Settings::default()).await;
-    rig.topic("noisy", 1).await;
+    rig.dropping_topic("noisy").await;
     // A tenth of the log, which is more than the share of the newest results.
     for number in 0..20 {
         rig.send("t", &format!("job-{number}")).await;

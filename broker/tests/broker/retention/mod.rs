@@ -5,6 +5,7 @@ mod crash;
 mod floods;
 mod full_disk;
 mod job_queue;
+mod kept;
 mod moved_ids;
 mod output;
 mod pins;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::support::{Rig, START_MS, objects};
+use crate::support::{DROP, Rig, START_MS, objects};
 use waybill_broker::core::ledger::Counts;
 use waybill_broker::core::retention::{PinReason, RetentionReport};
 use waybill_broker::{BrokerConfig, Peer};
@@ -31,6 +32,8 @@ use waybill_protocol::remoting::{
     SubscriptionGroupConfig,
 };
 use waybill_store::{Disk, DiskUsage, Keyspace};
+
+pub(crate) use self::pins::next_round;
 
 const HOUR: i64 = 3_600_000;
 const SEGMENT: u64 = 1 << 20;
@@ -138,8 +141,8 @@ fn metric(rig: &Rig, name: &str) -> i64 {
 #[tokio::test]
 async fn old_messages_are_dropped_and_offsets_continue() {
     let rig = rig();
-    rig.topic("t", 1).await;
-    rig.topic("quiet", 1).await;
+    rig.dropping_topic("t").await;
+    rig.dropping_topic("quiet").await;
     fill(&rig, "quiet", 0, 1).await;
     fill(&rig, "t", 0, 30).await;
     rig.clock.advance(71 * HOUR);
@@ -183,15 +186,15 @@ async fn old_messages_are_dropped_and_offsets_continue() {
 #[tokio::test]
 async fn recreated_topics_show_no_old_messages() {
     let rig = rig();
-    rig.topic("t", 1).await;
-    rig.topic("other", 1).await;
+    rig.dropping_topic("t").await;
+    rig.dropping_topic("other").await;
     rig.group("g").await;
     fill(&rig, "t", 0, 25).await;
     assert_eq!(rig.pop("g", "t", 1, 100 * HOUR).await.len(), 1);
     rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER)
         .with_header(&DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None }))
         .await;
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     fill(&rig, "other", 0, 10).await;
     rig.clock.advance(80 * HOUR);
     assert!(dropped(&rig).await >= 2, "leases of a deleted topic pin nothing");
@@ -231,7 +234,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     let fake = disk.clone();
     let broker = objects::open(config, &clock, move |options| options.disk = fake);
     let rig = Rig { dir, clock, broker, peer: Peer::local() };
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     // The log has eight segments, plus the reserved one.
     fill(&rig, "t", 0, 75).await;
@@ -297,7 +300,7 @@ async fn the_log_is_truncated_automatically() {
         small(config);
         config.log_bytes_max = 4 * SEGMENT;
     });
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     let house = tokio::spawn(Arc::clone(&rig.broker).run_housekeeping());
     fill(&rig, "t", 0, 100).await;
     let short = async {
@@ -410,7 +413,7 @@ fn dead_letters(rig: &Rig) -> u64 {
 #[tokio::test]
 async fn downtime_and_forward_clock_steps_drop_nothing() {
     let mut rig = rig();
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group_with(SubscriptionGroupConfig {
         group_name: "g".into(),
         retry_max_times: 0,
@@ -447,10 +450,10 @@ async fn downtime_and_forward_clock_steps_drop_nothing() {
 }
 
 #[tokio::test]
-async fn unread_messages_are_reported_before_and_when_they_are_dropped() {
+async fn unread_messages_are_reported_when_they_are_dropped() {
     let rig = rig();
     for topic in ["t", "nobody"] {
-        rig.topic(topic, 1).await;
+        rig.dropping_topic(topic).await;
     }
     for group in ["reads", "sleeps"] {
         rig.group(group).await;
@@ -461,34 +464,19 @@ async fn unread_messages_are_reported_before_and_when_they_are_dropped() {
     for got in rig.drain_in_order("reads", "t").await {
         assert!(got.starts_with('m'));
     }
-    rig.clock.advance(59 * HOUR);
-    assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
-    rig.clock.advance(2 * HOUR);
-    let mut soon = rig.broker.forecast_unread().await.unwrap();
-    soon.sort_by(|a, b| a.topic.cmp(&b.topic));
-    let names: Vec<_> =
-        soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
-    assert_eq!(names, [("nobody", ""), ("t", "sleeps")]);
-    assert!(soon[1].messages > 20, "{soon:?}");
-    let of_sleeper = "{topic=\"t\",consumer_group=\"sleeps\"}";
-    assert_eq!(
-        metric(&rig, &format!("waybill_retention_unread_soon{of_sleeper}")),
-        soon[1].messages as i64
-    );
-    assert_eq!(dropped(&rig).await, 0);
-    rig.clock.advance(12 * HOUR);
+    rig.clock.advance(73 * HOUR);
     assert!(dropped(&rig).await >= 3);
-    assert_eq!(
-        metric(&rig, &format!("waybill_retention_unread_dropped_total{of_sleeper}")),
-        soon[1].messages as i64
-    );
-    assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
+    let lost = |labels| metric(&rig, &format!("waybill_retention_unread_dropped_total{labels}"));
+    let (first, _) = bounds(&rig, "t").await;
+    assert!(first > 20, "{first}");
+    assert_eq!(lost("{topic=\"t\",consumer_group=\"sleeps\"}"), first);
+    assert_eq!(lost("{topic=\"nobody\",consumer_group=\"\"}"), 1);
 }
 
 #[tokio::test]
 async fn a_leased_message_counts_as_dropped_only_once_its_lease_has_expired() {
     let rig = rig();
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     fill(&rig, "t", 0, 45).await;
     rig.clock.advance(73 * HOUR);
@@ -509,7 +497,7 @@ async fn a_leased_message_counts_as_dropped_only_once_its_lease_has_expired() {
 async fn the_space_of_deleted_topics_comes_back() {
     let rig = rig();
     for topic in ["first", "second", "stays"] {
-        rig.topic(topic, 1).await;
+        rig.dropping_topic(topic).await;
     }
     rig.group("g").await;
     fill(&rig, "first", 0, 25).await;
@@ -539,8 +527,8 @@ async fn the_space_of_deleted_topics_comes_back() {
 #[tokio::test]
 async fn a_cancelled_job_is_no_loss() {
     let rig = rig();
-    rig.topic("t", 1).await;
-    rig.topic("other", 1).await;
+    rig.dropping_topic("t").await;
+    rig.dropping_topic("other").await;
     rig.group("g").await;
     rig.send("t", "cancelled").await;
     rig.send("t", "wanted").await;

@@ -12,7 +12,7 @@ use crate::transfer::Pair;
 
 /// Runs the job `order` in the queue `t`, and pushes its result out of the log.
 async fn keep_only_the_id(rig: &Rig) {
-    rig.topic("noisy", 1).await;
+    rig.dropping_topic("noisy").await;
     assert!(!is_repeat(rig, "order").await);
     succeed_with(rig, 1_000).await;
     // These results are more than the queue may pin.

@@ -13,8 +13,8 @@ pub(super) async fn rebuilt(rig: Rig) -> Rig {
 }
 
 /// Lets four segments of another topic pass through the log.
-pub(super) async fn next_round(rig: &Rig) -> RetentionReport {
-    rig.topic("busy", 1).await;
+pub(crate) async fn next_round(rig: &Rig) -> RetentionReport {
+    rig.dropping_topic("busy").await;
     fill(rig, "busy", 0, 45).await;
     rig.clock.advance(73 * HOUR);
     let report = rig.broker.truncate_log().await.unwrap();
@@ -44,7 +44,7 @@ pub(super) async fn set_attributes(rig: &Rig, topic: &str, attributes: &str) {
 #[tokio::test]
 async fn a_leased_message_moves_and_its_handle_stays_valid() {
     let mut rig = rig();
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     fill(&rig, "t", 0, 15).await;
     let leased = rig.pop("g", "t", 2, 160 * HOUR).await;
@@ -89,8 +89,8 @@ async fn moved_messages_whose_leases_expired_give_way_to_the_space_limit() {
         let segments = rig.broker.core().state.store().segments();
         segments.iter().map(|segment| segment.end - segment.base).sum::<u64>()
     };
-    rig.topic("t", 1).await;
-    rig.topic("busy", 1).await;
+    rig.dropping_topic("t").await;
+    rig.dropping_topic("busy").await;
     rig.group("g").await;
     fill(&rig, "t", 0, 55).await;
     for _ in 0..55 {
@@ -108,7 +108,7 @@ async fn moved_messages_whose_leases_expired_give_way_to_the_space_limit() {
 async fn messages_no_longer_leased_are_dropped_and_groups_continue() {
     for ordered in [false, true] {
         let rig = rig();
-        rig.topic("t", 1).await;
+        rig.dropping_topic("t").await;
         let config = SubscriptionGroupConfig {
             group_name: "g".into(),
             consume_message_orderly: ordered,
@@ -157,7 +157,7 @@ async fn a_delay_of_a_year_keeps_one_message_and_can_be_recalled() {
         small(config);
         config.timer_max_delay_sec = YEAR as u64 / 1_000;
     });
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     send_delayed(&rig, "due", YEAR).await;
     let recall_handle = send_delayed(&rig, "recalled", YEAR).await.recall_handle.unwrap();
@@ -184,7 +184,7 @@ async fn a_delay_of_a_year_keeps_one_message_and_can_be_recalled() {
 #[tokio::test]
 async fn a_due_message_without_its_payload_is_dropped_and_stops_nothing() {
     let rig = rig();
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     let recall_handle = send_delayed(&rig, "lost", HOUR).await.recall_handle.unwrap();
     let (key, value) =
@@ -210,7 +210,7 @@ async fn a_message_queued_late_outlives_the_messages_before_it() {
         small(config);
         config.log_bytes_max = 4 * SEGMENT;
     });
-    rig.topic("t", 1).await;
+    rig.dropping_topic("t").await;
     rig.group("g").await;
     send_delayed(&rig, "late", HOUR).await;
     fill(&rig, "t", 0, 60).await;
@@ -243,13 +243,12 @@ async fn a_topic_can_keep_messages_until_all_groups_have_finished_them() {
         assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 0);
         rig = rebuilt(rig).await;
         assert_eq!((bounds(&rig, "t").await, counts(&rig, "slow").lag), ((6, 9), 4));
-        assert!(rig.broker.forecast_unread().await.unwrap().iter().all(|it| it.topic != "t"));
     }
     assert_eq!(rig.drain_in_order("slow", "t").await, ["m2", "m6", "m7", "m8"]);
     assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 3);
     assert_eq!(next_round(&rig).await.moved, 0);
     assert_eq!(bounds(&rig, "t").await, (9, 9));
-    // Without the attribute, retention is as usual.
+    // Without the attribute, the topic's own retention time names a loss.
     rig.send("t", "dropped").await;
     assert_eq!(next_round(&rig).await.moved, 1);
     set_attributes(&rig, "t", "-waybill.keep.unfinished").await;
@@ -264,7 +263,7 @@ async fn at_the_limit_such_a_topic_refuses_sends_and_drops_nothing() {
         config.log_bytes_max = 4 * SEGMENT;
     });
     set_attributes(&rig, "t", "+waybill.keep.unfinished=true").await;
-    rig.topic("other", 1).await;
+    rig.dropping_topic("other").await;
     rig.group("g").await;
     let burst = async |rig: &Rig| {
         for sent in 0..100 {
@@ -311,7 +310,7 @@ async fn such_a_topic_accepts_sends_while_other_messages_fill_the_log() {
         config.log_bytes_max = 4 * SEGMENT;
     });
     set_attributes(&rig, "t", "+waybill.keep.unfinished=true").await;
-    rig.topic("busy", 1).await;
+    rig.dropping_topic("busy").await;
     for _ in 0..2 {
         rig.broker.truncate_log().await.unwrap();
         fill(&rig, "busy", 0, 60).await;
@@ -321,15 +320,14 @@ async fn such_a_topic_accepts_sends_while_other_messages_fill_the_log() {
 
 #[tokio::test]
 async fn a_purge_ends_moved_and_kept_messages() {
-    for attributes in ["", "+waybill.keep.unfinished=true"] {
+    for attributes in [DROP, ""] {
         let rig = rig();
-        rig.topic("t", 1).await;
         set_attributes(&rig, "t", attributes).await;
         rig.group("g").await;
         fill(&rig, "t", 0, 3).await;
         rig.pop("g", "t", 2, 160 * HOUR).await;
         let moved = next_round(&rig).await.moved;
-        assert_eq!(moved, if attributes.is_empty() { 2 } else { 3 });
+        assert_eq!(moved, if attributes == DROP { 2 } else { 3 });
         let mut purge = Command::request(waybill_protocol::remoting::codes::own::PURGE_TOPIC);
         purge.ext.set("topic", "t");
         let purged: serde_json::Value = serde_json::from_slice(&rig.ok(purge).await.body).unwrap();

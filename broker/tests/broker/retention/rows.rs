@@ -79,7 +79,7 @@ pub(super) fn result(bytes: usize) -> Report {
 /// Adds the topic `t`, which keeps its jobs for the group `g` with results, and the topic `lite`.
 pub(super) async fn with_jobs(site: Site) -> Site {
     set_attributes(&site.rig, "t", KEEP).await;
-    set_attributes(&site.rig, "lite", "+message.type=LITE").await;
+    set_attributes(&site.rig, "lite", &format!("+message.type=LITE,{DROP}")).await;
     for (name, key, value) in [("g", RESULTS.key, "true"), ("rated", MAX_RATE.key, "10/h")] {
         let (group_name, attributes) = (name.into(), [(key.into(), value.into())].into());
         let group = SubscriptionGroupConfig { group_name, attributes, ..Default::default() };

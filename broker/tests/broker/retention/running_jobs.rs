@@ -9,12 +9,8 @@ use crate::jobs::stalls::{POLLER, receive};
 use crate::jobs::{checkpoint, codes, report, reports, try_report};
 use crate::support::{Got, LIMIT};
 
-/// Returns a site without a message that retention would have to keep.
 async fn only_jobs(segments: u64, ratio: u64) -> Site {
-    let site = with_jobs(Site::new(segments, ratio).await).await;
-    let header = DeleteTopicRequestHeader { topic: "rated".into(), only_if_empty: None };
-    site.rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await;
-    site
+    with_jobs(Site::new(segments, ratio).await).await
 }
 
 /// Starts jobs whose checkpoints take six segments, and replaces those once. Leaves enough space to
@@ -33,16 +29,16 @@ async fn crowd_with_checkpoints(site: Site) -> (Site, Vec<Got>) {
 }
 
 #[tokio::test]
-async fn large_checkpoints_cost_no_message_below_the_ratio() {
+async fn large_checkpoints_cost_no_unfinished_message() {
     if objects::is_on() {
         return;
     }
-    for (ratio, is_kept) in [(95, true), (60, false)] {
+    for ratio in [95, 60] {
         let site = only_jobs(80, ratio).await;
-        site.burst("plain", 1, &[]).await;
+        site.burst("kept", 1, &[]).await;
         let (site, _) = crowd_with_checkpoints(site).await;
-        _ = site.rig.broker.truncate_log().await;
-        assert_eq!(site.consume("plain").await, usize::from(is_kept), "{ratio}");
+        assert!(site.rig.broker.truncate_log().await.unwrap().dropped > 0, "{ratio}");
+        assert_eq!(site.consume("kept").await, 2, "{ratio}");
     }
 }
 
@@ -177,19 +173,4 @@ async fn replaced_checkpoints_are_freed_while_their_jobs_run() {
         };
         tokio::time::timeout(3 * LIMIT, saved).await.expect("space for a checkpoint");
     }
-}
-
-#[tokio::test]
-async fn results_count_as_unread_only_for_a_group_that_reads_them() {
-    if objects::is_on() {
-        return;
-    }
-    let site = with_jobs(Site::new(100, 100).await).await;
-    for job in site.start_jobs(20).await {
-        report(&site.rig, &job, result(20_000)).await;
-    }
-    site.rig.clock.advance(70 * HOUR);
-    assert_eq!(site.rig.broker.forecast_unread().await.unwrap(), []);
-    site.rig.pop("plain", "%RESULT%g", 1, HOUR).await;
-    assert_eq!(site.rig.broker.forecast_unread().await.unwrap()[0].topic, "%RESULT%g");
 }

@@ -73,6 +73,7 @@ impl Disk for SmallDisk {
 }
 
 /// Each of the topics `plain`, `delayed`, `kept` and `fair` has a group of the same name.
+/// Only `kept` keeps unfinished messages.
 pub(super) struct Site {
     pub(super) rig: Rig,
     disk: Arc<SmallDisk>,
@@ -119,7 +120,7 @@ impl Site {
         let broker = open(config, &clock, &disk);
         let rig = Rig { dir, clock, broker, peer: Peer::local() };
         for name in ["plain", "delayed", "kept", "fair"] {
-            let attributes = (name == "kept").then(|| "+waybill.keep.unfinished=true".to_owned());
+            let attributes = (name != "kept").then(|| DROP.to_owned());
             let header =
                 CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new(name, 1) };
             rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;

@@ -96,7 +96,7 @@ async fn for_whatever_reason_jobs_wait_they_pin_only_themselves() {
 async fn results_stay_for_the_stated_time_through_floods_and_beyond_the_retention_time() {
     let mut rig = rig_of(4);
     create(&rig, &settings(&json!({"keepResultsMs": 5 * DAY}))).await;
-    rig.topic("noisy", 1).await;
+    rig.dropping_topic("noisy").await;
     // A quarter of the log, which is more than a queue keeps otherwise.
     for number in 0..50 {
         rig.send("t", &format!("job-{number}")).await;

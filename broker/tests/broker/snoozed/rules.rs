@@ -31,7 +31,7 @@ async fn they_outlast_a_restart_and_a_truncation_and_all_run_once_due() {
             config.disk_max_used_space_ratio = 100;
         });
         JobQueue::new(&rig, kind).create().await.put_off(JOBS, 8).await;
-        rig.topic("filler", 1).await;
+        rig.dropping_topic("filler").await;
         for _ in 0..10 {
             rig.ok(Rig::send_command("filler", "f", None, &"x".repeat(500_000))).await;
         }

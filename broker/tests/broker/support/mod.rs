@@ -32,6 +32,8 @@ use waybill_protocol::remoting::{
 };
 
 pub const START_MS: i64 = 1_800_000_000_000;
+/// The change of attributes with which a topic drops unfinished messages.
+pub const DROP: &str = "+waybill.keep.unfinished=false";
 /// The wait of [`Rig::poll`]. Unless woken, a poll checks for messages only when this time is up.
 pub const POLL_MS: i64 = 60_000;
 /// A timeout far above the time a woken request needs, and below [`POLL_MS`].
@@ -144,6 +146,14 @@ impl Rig {
         self.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC)
             .with_header(&CreateTopicRequestHeader::new(name, queues)))
             .await;
+    }
+
+    /// Creates a topic of one queue that lets retention drop unfinished messages.
+    pub async fn dropping_topic(&self, name: &str) {
+        let attributes = Some(DROP.to_owned());
+        let header =
+            CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new(name, 1) };
+        self.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
     }
 
     pub async fn group(&self, name: &str) {

@@ -49,16 +49,6 @@ groups:
           summary: Broker {{ $labels.pod }} cannot drop old messages
           description: Unfinished, leased, delayed or half messages fill the log beyond its limit.
           runbook_url: docs/alerts.md#waybillretentionheldback
-      - alert: WaybillUnreadMessagesExpire
-        expr: sum by (namespace, pod, topic, consumer_group) (waybill_retention_unread_soon) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: Unread messages of {{ $labels.topic }} are about to be dropped
-          description: >-
-            Retention soon drops {{ $value }} messages that {{ with $labels.consumer_group -}}
-            consumer group {{ . }} has not finished{{ else }}no group reads{{ end }}.
-          runbook_url: docs/alerts.md#waybillunreadmessagesexpire
       - alert: WaybillUnreadMessagesDropped
         # The second term finds a new series, as in WaybillDeadLetters.
         expr: |-
@@ -84,12 +74,12 @@ groups:
           runbook_url: docs/alerts.md#waybillsendsrefused
       - alert: WaybillTopicFull
         # While producers keep trying, WaybillSendsRefused names the topic.
-        expr: max by (namespace, topic, limit) (waybill_topic_full) > 0 unless on (namespace, topic) min_over_time(increase(waybill_sends_refused_total[10m])[12m:1m]) > 0
+        expr: max by (namespace, topic, limit, consumer_group) (waybill_topic_full) > 0 unless on (namespace, topic) min_over_time(increase(waybill_sends_refused_total[10m])[12m:1m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Topic {{ $labels.topic }} has reached a limit on its unfinished jobs: {{ $labels.limit }}"
-          description: It refuses sends until some of its jobs end.
+          description: It refuses sends until some of its jobs end.{{ with $labels.consumer_group }} The group {{ . }} holds the space.{{ end }}
           runbook_url: docs/alerts.md#waybilltopicfull
       - alert: WaybillDelayedMessagesLate
         expr: waybill_timer_overdue_milliseconds > 30000

@@ -81,7 +81,7 @@ class Queue:
         stall_timeout: The longest time without progress or a checkpoint.
         expire_after: No attempt begins this long after a job is due.
         late_after: A job that waits longer raises an alert, and still runs.
-        keep_failed: The time for which a failed job can be redriven; by default 30 days.
+        keep_failed: The time after which a failed job is dropped; by default it stays.
         keep_results: The time for which a result stays at least, however short space is.
         concurrency_limit: The most running jobs, over all workers.
         tenant_concurrency_limit: The same for each tenant.

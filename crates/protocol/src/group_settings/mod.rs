@@ -190,14 +190,14 @@ settings! {
         absent: Absent::Means("off"),
     }
 
-    /// How long a dead letter stays, whatever the retention of other messages
+    /// Time after which a dead letter is dropped
     KEEP_FAILED {
         key: "waybill.keep.failed",
         option: "keep-failed",
         field: "keepFailedMs",
         label: "failed jobs stay for",
         kind: Kind::Millis(1_000, 315_360_000_000),
-        absent: Absent::Means("30d in a job queue, and otherwise as long as other messages"),
+        absent: Absent::Means("until redriven or dismissed"),
     }
 
     /// How long a result stays at least, however short space is

@@ -134,7 +134,7 @@ impl Store {
     /// Plans to start the log at the segment that contains `to`.
     ///
     /// The queues lose the messages that joined them before the segment of `expire`, which may be a
-    /// later one, but none from [`QueuePins::from`](crate::QueuePins::from) on. They also lose
+    /// later one, but none from [`QueuePins::bound`](crate::QueuePins::bound) on. They also lose
     /// those up to the last arrival that `pins` gives up. Reads every queue entry that would be
     /// dropped.
     ///

@@ -143,7 +143,10 @@ fn ten_messages(store: &Store) -> Model {
 }
 
 fn pins(offsets: &[u64], from: Option<u64>) -> Pins {
-    Pins::from([(queue(7, 0), QueuePins { offsets: offsets.to_vec(), from, arrivals_from: 0 })])
+    Pins::from([(
+        queue(7, 0),
+        QueuePins { offsets: offsets.to_vec(), from, ..QueuePins::default() },
+    )])
 }
 
 #[test]

@@ -120,6 +120,17 @@ async fn the_queue_of_a_library_is_adopted_with_its_jobs() {
 }
 
 #[tokio::test]
+async fn an_adoption_shortens_nothing_that_a_queue_keeps() {
+    let broker = TestBroker::start().await;
+    create(&broker, NAME, &json!({ "keepResultsMs": 7_200_000, "keepFailedMs": 7_200_000 })).await;
+    let rig = Rig::new([broker.address.as_str()]);
+    assert_eq!(apply(&rig, json!({})).await.0, Reason::Applied);
+    let attributes = stored(&broker, NAME).group.attributes;
+    assert_eq!(attributes["waybill.keep.results"], "7200000");
+    assert_eq!(attributes.get("waybill.keep.failed"), None, "failed jobs now stay for good");
+}
+
+#[tokio::test]
 async fn the_status_warns_of_a_consumer_that_pulls() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);

@@ -98,6 +98,8 @@ def downtime(folder: Path, kind: str, mode: str) -> Seen:
     segments = {"mappedFileSizeCommitLog": 1 << 20, "maxMessageSize": 1 << 18}
     with House(folder / "house", segments, environment=clock.environment) as house:
         scene = Scene(house, kind)
+        # A topic that keeps its messages would hide a downtime that counts as their age.
+        house.admin.create_topic(scene.topic, queues=1, drops=True)
         jobs = [random.randbytes(100_000).hex() for _ in range(16)]
         for job in jobs:
             scene.send(job)

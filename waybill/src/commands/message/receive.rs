@@ -26,7 +26,7 @@ pub(crate) struct ReceiveArgs {
     /// The topic to receive from
     #[arg(long, value_parser = names::topic)]
     topic: String,
-    /// The consumer group
+    /// The consumer group, which must exist unless --ack is given
     #[arg(long, value_parser = names::group)]
     group: String,
     /// Receive only messages with one of these tags, separated by ||
@@ -99,6 +99,14 @@ pub(super) async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Fai
             .hint("waybill message peek only looks; --skip-others receives anyway"));
     }
     let client = Client::connect(&args.endpoint.endpoint, "receive", 0).await?;
+    if !args.ack && client.lacks_group(&args.topic, &args.group).await {
+        let ReceiveArgs { topic, group, .. } = &args;
+        return Err(Failure::failed(format!(
+            "CONSUMER_GROUP_NOT_FOUND: there is no group {group}, and a new one would keep all \
+             messages of {topic} until it has acknowledged them"
+        ))
+        .hint("waybill message peek only looks; --ack or waybill group create makes the group"));
+    }
     let filter = args.sql.as_deref().map_or_else(|| client::tags(&args.tags), client::sql);
     let session =
         Session::filtered_consumer(&client, &args.topic, &args.group, filter.clone()).await?;

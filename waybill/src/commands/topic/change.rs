@@ -5,7 +5,7 @@ use waybill_admin::views;
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::inspect::{Change, CheckAnswer, CheckQuery};
-use waybill_protocol::topic::{changes, keeps_unfinished, retention_hours};
+use waybill_protocol::topic::{changes, retention_hours};
 
 use super::remove::Loss;
 use super::{CreateArgs, Topic, TopicArgs, missing, settings};
@@ -164,7 +164,9 @@ async fn put(
 /// Returns the new retention in hours, if it drops messages that the old one keeps.
 fn stricter_retention(old: &StoredTopic, new: &TopicConfig) -> Option<i64> {
     let hours = |it: &TopicConfig| retention_hours(&it.attributes).or(old.broker_retention_hours);
-    let stops_keeping =
-        keeps_unfinished(&old.config.attributes) && !keeps_unfinished(&new.attributes);
+    // Only Waybill's brokers report their retention, and only they keep unfinished messages.
+    let stops_keeping = old.broker_retention_hours.is_some()
+        && old.config.keeps_unfinished()
+        && !new.keeps_unfinished();
     hours(new).filter(|now| stops_keeping || hours(&old.config).is_none_or(|before| *now < before))
 }

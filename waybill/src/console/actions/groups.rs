@@ -56,7 +56,7 @@ pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan,
         true => vec![
             format!("{name} will receive nothing: {waiting} and all new ones will wait."),
             format!("{} will go on, and can be acknowledged.", counted(leases, "lease")),
-            "Retention still drops old messages, unless their topic keeps them.".to_owned(),
+            "They fill the log meanwhile, unless their topic drops them.".to_owned(),
         ],
         false => vec![format!("{name} will receive messages again, {waiting} among them.")],
     };

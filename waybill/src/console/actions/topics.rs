@@ -4,7 +4,6 @@ use waybill_admin::offsets;
 use waybill_ops::clock;
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::remoting::inspect::{Change, TopicDetail, TopicQuery};
-use waybill_protocol::topic::keeps_unfinished;
 
 use super::step::{CommandLine, Operation, Step};
 use super::{Plan, count};
@@ -101,9 +100,8 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
             plan.effects.push(format!("{hidden} in the removed queues will be unreadable."));
         }
         let hours = retention_hours(&new, &detail);
-        let is_stricter =
-            hours < retention_hours(old, &detail) || keeps_unfinished(&old.attributes);
-        if is_stricter && !keeps_unfinished(&new.attributes) {
+        let is_stricter = hours < retention_hours(old, &detail) || old.keeps_unfinished();
+        if is_stricter && !new.keeps_unfinished() {
             let dropped = counted(older_than(&broker, &detail, hours).await?, "message");
             plan.destructive = true;
             plan.effects

@@ -105,7 +105,7 @@ fn queues(broker: &str, detail: &TopicDetail) -> Markup {
     let summary = html! {
         (counted(stored(detail, 0), "message")) ", kept for "
         (retention::text(retention_hours(&detail.config, detail)))
-        @if topic::keeps_unfinished(&detail.config.attributes) { " and until finished" }
+        @if detail.config.keeps_unfinished() { " and until finished" }
         @if detail.half > 0 { "; " (counted(detail.half, "half message")) }
     };
     let table =
@@ -162,7 +162,11 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
     let new = || TopicConfig { read_queue_nums: 8, write_queue_nums: 8, ..TopicConfig::default() };
     let config = existing.map_or_else(new, |(_, detail)| detail.config);
     let kept = topic::retention_hours(&config.attributes).map(retention::text);
-    let unfinished = if topic::keeps_unfinished(&config.attributes) { "keep" } else { "drop" };
+    let unfinished = match topic::unfinished_choice(&config.attributes) {
+        Some(true) => "keep",
+        Some(false) => "drop",
+        None => "default",
+    };
     let topic = Topic::from(config.clone());
     let unique = if is_unique(&config.attributes) { "on" } else { "off" };
     let priority = topic.default_priority.map_or_else(|| "none".to_owned(), |it| it.to_string());
@@ -192,7 +196,8 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
             (select("Permission", "permission", topic.permission, &["read-write", "read", "write"]))
             @let kept = kept.as_deref().unwrap_or("default");
             (field("Retention, such as 12h or 3d", "retention", kept, ""))
-            (select("Unfinished messages after retention", "unfinished", unfinished, &["drop", "keep"]))
+            @let label = "Unfinished messages, by default kept unless the topic has a retention";
+            (select(label, "unfinished", unfinished, &["default", "keep", "drop"]))
             (select("Only one unfinished job for each key", "unique", unique, &["off", "on"]))
             (field("Default priority, for the type priority", "default-priority", &priority, ""))
             div.buttons { button.primary { "Preview" } (button("Cancel", "/topics", &[])) }

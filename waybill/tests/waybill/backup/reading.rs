@@ -7,8 +7,8 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use waybill_broker::{Broker, Peer};
-use waybill_protocol::remoting::codes::{canonical, own, response};
-use waybill_protocol::remoting::{self, Command};
+use waybill_protocol::remoting::codes::{canonical, own, request, response};
+use waybill_protocol::remoting::{self, Command, CreateTopicRequestHeader};
 
 use super::rig::{Site, broker, files, flip, offsets, send, small};
 use crate::support::broker::BrokerRig;
@@ -43,6 +43,10 @@ async fn a_backup_that_retention_overtakes_continues_with_the_newer_log() {
         config.log_bytes_max = 4 << 20;
     })
     .await;
+    let attributes = Some("+waybill.keep.unfinished=false".to_owned());
+    let topic = CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
+    let create = Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic);
+    rig.broker.handle_boxed(&Peer::local(), create).await;
     send(&rig.broker, 15).await;
     let first = files(&rig.dir.path().join("data/log")).remove(0);
     let (site, broker, mut checks) = (Site::new(), rig.broker.clone(), 0);

@@ -46,6 +46,7 @@ fn a_purge_ends_every_message_for_good() {
     server.send("--lines", "new").ok();
     server.admin("group reset --group g --topic t --to earliest").ok();
     assert_eq!(server.stored(), ["new"]);
+    server.admin("group create fresh").ok();
     for group in ["g", "fresh"] {
         let received = server.receive(group, 32);
         assert_eq!((received.len(), &received[0]["body"]), (1, &json!("new")));

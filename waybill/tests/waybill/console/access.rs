@@ -40,6 +40,7 @@ fn users_see_and_do_only_what_their_permissions_allow() {
     shop.receive("");
     let hidden = shop.client("message send --topic hidden-topic --body hidden-body");
     shop.client("message receive --topic hidden-topic --group billing --invisible 1h");
+    shop.admin("group create hidden-group");
     shop.client("message receive --topic orders --group hidden-group --invisible 1h");
     shop.client("message send --topic hidden-topic --key twin --body hidden-body");
     let file = shop.dir.file("users.yaml", USERS);

@@ -18,7 +18,7 @@ fn a_change_that_the_broker_would_reject_gets_no_ticket() {
     for (query, reason) in [
         ("create&topic=new&retention=400d", "fileReservedTime"),
         ("change&topic=orders&retention=400d", "fileReservedTime"),
-        ("change&topic=orders&type=lite&unfinished=keep", "not available for the type LITE"),
+        ("change&topic=orders&type=lite&unique=on", "not available for the type LITE"),
         ("change&topic=pair&read-queues=1", "Lower writeQueueNums"),
         ("settings&group=billing&max-key-leases=1", "has no effect without"),
         ("settings&group=billing&orderly=true&fairness-key=tenant", "in an ordered group"),

@@ -21,6 +21,7 @@ fn holding(waybill: &Standalone, topic: &str, count: usize) -> Vec<Value> {
     for _message in 0..count {
         waybill.client(&["message", "send", "--topic", topic, "--body", "x"]).ok();
     }
+    waybill.admin(&["group", "create", "billing"]).ok();
     receive(waybill, topic, count)
 }
 

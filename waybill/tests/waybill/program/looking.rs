@@ -180,6 +180,16 @@ fn a_failure_that_cannot_be_written_keeps_its_exit_code() {
 }
 
 #[test]
+fn a_receive_that_only_looks_creates_no_group() {
+    let server = Server::start();
+    server.send("--lines", "a\n").ok();
+    let receive = "message receive --topic t --group curious";
+    server.client(receive).fails(1, &["no group curious", "waybill message peek"]);
+    assert!(!server.admin("group list").ok().out.contains("curious"));
+    assert!(server.client(&format!("{receive} --ack")).ok().out.contains("acknowledged"));
+}
+
+#[test]
 fn a_filtered_receive_says_that_it_skips() {
     let server = Server::start();
     server.send("--lines --tag paid", "a\nb\n").ok();

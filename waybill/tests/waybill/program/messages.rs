@@ -27,6 +27,7 @@ fn a_message_travels_end_to_end() {
         .client(&[&send[..], &["--property", "région=eu=1", "--output", "json"]].concat())
         .json();
 
+    waybill.admin(&["group", "create", "billing"]).ok();
     let received = waybill.client(&RECEIVE).json();
     let message = &received[0];
     assert_eq!(received.as_array().map(Vec::len), Some(1), "{received}");

@@ -162,7 +162,9 @@ fn the_mistakes_of_a_move_are_explained() {
         until(hint, || server.log().contains(hint));
     }
     server.admin(&["topic", "create", "t"]).ok();
-    server.client(&["message", "receive", "--topic", "t", "--group", "new"]).fails(1, &["new"]);
+    server
+        .client(&["message", "receive", "--topic", "t", "--group", "new", "--ack"])
+        .fails(1, &["new"]);
     until("a warning", || server.log().contains("its group does not exist"));
 }
 

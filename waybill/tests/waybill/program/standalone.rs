@@ -11,6 +11,7 @@ fn confirmed_messages_survive_a_restart() {
     waybill.client(&["message", "send", "--topic", "orders", "--body", "kept"]).ok();
     assert_eq!(waybill.stop(), Some(0), "SIGTERM causes a clean exit");
     let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["group", "create", "billing"]).ok();
     let receive =
         ["message", "receive", "--topic", "orders", "--group", "billing", "--output", "json"];
     assert_eq!(waybill.client(&receive).json()[0]["body"], "kept");

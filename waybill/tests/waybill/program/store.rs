@@ -26,7 +26,7 @@ fn with_orders(dir: &Dir) -> Standalone {
 
 /// Returns the bodies of all messages.
 fn receive(waybill: &Standalone) -> Vec<Value> {
-    let receive = ["message", "receive", "--topic", "orders", "--group", "billing"];
+    let receive = ["message", "receive", "--topic", "orders", "--group", "billing", "--ack"];
     let received = waybill.client(&[&receive[..], &["--max", "9", "--output", "json"]].concat());
     received.json().as_array().unwrap().iter().map(|it| it["body"].clone()).collect()
 }

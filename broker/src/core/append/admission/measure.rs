@@ -9,14 +9,15 @@ use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 use waybill_protocol::group_settings::KEEP_RESULTS;
-use waybill_protocol::internal::job_queue::keep_failed_ms;
 use waybill_protocol::job::results;
 use waybill_protocol::names::dlq_topic;
 
+use super::holder::Reason;
 use super::tally::{Measurement, Tally, Usage};
 use crate::core::append::Appender;
 use crate::core::state::State;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::lite::is_parent;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Keyspace, ParkedMessage, QueueKey, StoreError};
 
@@ -86,7 +87,9 @@ impl Appender {
             scans.delayed = Some(scanner.finish(found));
         }
         if is_due(scans.failed, urgency) {
-            let found = scanner.failed_bytes().await? + scanner.result_bytes().await?;
+            let found = scanner.failed_bytes().await?
+                + scanner.result_bytes().await?
+                + self.unread_end_bytes(topic);
             scans.failed = Some(scanner.finish(found));
         }
         let queued = scanner.queued().await?;
@@ -99,6 +102,13 @@ impl Appender {
             + self.state.joins.lock().bytes_of(topic.id);
         meter.tally.lock().adopt(Measurement { unfinished, ended_bytes, ..queued }, seen);
         Ok(())
+    }
+
+    /// Estimates the size of the retries and results of a topic's groups that await a consumer.
+    fn unread_end_bytes(&self, topic: &TopicInfo) -> u64 {
+        let mut ends = self.kept_ends(topic);
+        ends.retain(|holding| holding.reason == Reason::Unfinished);
+        ends.iter().map(|holding| self.estimate(holding)).max().unwrap_or(0)
     }
 }
 
@@ -130,6 +140,11 @@ impl Scanner<'_> {
                 let own = self.of_group(of, key, min..end).await?;
                 unfinished = unfinished.at_least(own.unfinished);
                 pinned = u64::max(pinned, own.unfinished.bytes + own.ended_bytes);
+            }
+            if is_parent(self.topic)
+                && let Some(first) = self.state.first_kept(self.topic, queue)
+            {
+                pinned = pinned.max(self.estimate_bytes(key, first.max(min)..end).await?);
             }
             all.unfinished = all.unfinished.plus(unfinished);
             all.ended_bytes += pinned.saturating_sub(unfinished.bytes);
@@ -166,11 +181,7 @@ impl Scanner<'_> {
             let next = ledger.next(queue).unwrap_or(0).max(stored.start);
             (rows, ledger.first_unread(queue).max(stored.start), next, ledger.in_lanes(queue))
         };
-        let mut open = Usage::default();
-        for run in rows.chunk_by(|one, next| one + 1 == *next) {
-            let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
-            open = open.plus(self.sum(key, *first..last + 1, |_| true).await?);
-        }
+        let open = self.sum_of(key, &rows).await?;
         let is_wanted =
             |at: u64| !of.notes.is_skipped(queue, at) && rows.binary_search(&at).is_err();
         let unread = self.sum(key, next..stored.end, is_wanted).await?;
@@ -185,16 +196,10 @@ impl Scanner<'_> {
     async fn failed_bytes(&mut self) -> Result<u64, StoreError> {
         let (state, mut bytes) = (self.state, 0);
         for of in state.keeping_groups(self.topic.id) {
-            let group = state.catalog.group(&of.group_name);
-            let letters = group
-                .and_then(|group| keep_failed_ms(&group.config.attributes))
-                .and_then(|_| state.catalog.topic(&dlq_topic(&of.group_name)));
-            let Some(letters) = letters else { continue };
+            let Some(letters) = state.catalog.topic(&dlq_topic(&of.group_name)) else { continue };
+            let Some(kept) = state.kept_letters(&letters, 0) else { continue };
             let key = QueueKey { topic: letters.id, queue: 0 };
-            let (min, end) = state.store.bounds(key);
-            let first = state.redrive_marks.first_open(key, min..end);
-            self.reads += first - min;
-            bytes += self.sum(key, first..end, |_| true).await?.bytes;
+            bytes += self.sum_of(key, &state.redrive_marks.open_among(key, kept)).await?.bytes;
         }
         Ok(bytes)
     }
@@ -238,6 +243,16 @@ impl Scanner<'_> {
             tokio::task::yield_now().await;
         }
         Ok((wanted, cancelled))
+    }
+
+    /// Adds up the messages at these ascending offsets.
+    async fn sum_of(&mut self, key: QueueKey, offsets: &[u64]) -> Result<Usage, StoreError> {
+        let mut sum = Usage::default();
+        for run in offsets.chunk_by(|one, next| one + 1 == *next) {
+            let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
+            sum = sum.plus(self.sum(key, *first..last + 1, |_| true).await?);
+        }
+        Ok(sum)
     }
 
     async fn sum(

@@ -4,6 +4,7 @@
 //! - `log_space`: the space of the topics that keep unfinished messages; pure
 //! - `tally`: a topic's unfinished jobs between two measurements; pure
 //! - `measure`: counts them
+//! - `holder`: who holds a topic's space, and what frees it
 //!
 //! Acks cost nothing here. Sends add to the last measurement, which gives an upper bound, and the
 //! topic is measured again before that refuses one.
@@ -15,6 +16,7 @@
 //! need the rest of it to enter their queues and to be consumed.
 
 mod bounds;
+mod holder;
 mod log_space;
 mod measure;
 mod tally;
@@ -25,18 +27,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
-use waybill_protocol::group_settings::KEEP_RESULTS;
 use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::internal::unfinished::{DEPTH, MAX_BYTES, MAX_JOBS};
 use waybill_protocol::message::properties;
 
+use self::holder::SpaceHolder;
 pub(in crate::core) use self::log_space::LogSpace;
 use self::measure::{Meter, Urgency};
 use self::tally::{Limits, Refusal, Usage};
 use super::Appender;
 use super::request::{OutgoingMessage, Send};
-use crate::core::state::attributes::keeps_unfinished;
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Health, StoreError};
@@ -64,6 +65,8 @@ pub(crate) struct TopicUsage {
     pub(crate) topic: String,
     pub(crate) unfinished: Usage,
     pub(crate) refusal: Option<Refusal>,
+    /// Set if the topic refuses sends for lack of the space that it shares.
+    pub(crate) holder: Option<SpaceHolder>,
 }
 
 /// Counts an admitted send for as long as a measurement may miss it. Drop it after the commit.
@@ -101,7 +104,10 @@ impl Appender {
             }
             let depth = send.messages.iter().map(depth_of).min().unwrap_or(0);
             let admitted = meter.tally.lock().admit(sent, depth, &limits);
-            admitted.map_err(|refusal| explain(refusal, topic, &limits, self.ceilings(topic)))?;
+            admitted.map_err(|refusal| {
+                let remedy = || self.holder_of(topic, refusal).remedy;
+                explain(refusal, topic, &limits, self.ceilings(topic), remedy)
+            })?;
             reservation = Some(Box::new(Reservation(meter, sent)));
         }
         if self.shares_full_log(topic) {
@@ -119,8 +125,7 @@ impl Appender {
 
     /// Refuses a delayed message if such messages fill the disk up to its limit.
     pub(super) fn check_space_for_delay(&self, topic: &str) -> Result<(), BrokerError> {
-        let has_share =
-            || self.state.catalog.topic(topic).is_some_and(|it| keeps_unfinished(&it.config));
+        let has_share = || self.state.catalog.topic(topic).is_some_and(|it| self.keeps_sends(&it));
         if !self.admission.refuses_delayed.load(Relaxed) || has_share() {
             return Ok(());
         }
@@ -138,16 +143,18 @@ impl Appender {
 
     #[inline]
     fn shares_full_log(&self, topic: &TopicInfo) -> bool {
-        self.is_at_limit() && (keeps_unfinished(&topic.config) || self.pins_results(topic))
+        self.is_at_limit() && (self.keeps_sends(topic) || self.pins_ends(topic))
     }
 
-    /// The results of a plain topic's group would otherwise grow until every queue is refused.
+    #[inline(never)]
+    fn keeps_sends(&self, topic: &TopicInfo) -> bool {
+        topic.config.keeps_unfinished() && !self.state.ends_deliveries(topic)
+    }
+
+    /// A topic that drops would otherwise fill the disk with its groups' dead letters or results.
     #[cold]
-    fn pins_results(&self, topic: &TopicInfo) -> bool {
-        self.state.topic_queues(topic.id).group_topics().iter().any(|group_topic| {
-            let group = self.state.catalog.group(&group_topic.group_name);
-            group.is_some_and(|group| KEEP_RESULTS.number(&group.config.attributes).is_some())
-        })
+    fn pins_ends(&self, topic: &TopicInfo) -> bool {
+        !self.state.ends_deliveries(topic) && !self.kept_ends(topic).is_empty()
     }
 
     /// Returns whether sends may be refused until pinned messages are released.
@@ -160,7 +167,9 @@ impl Appender {
         // Without any space, the store refuses all sends. A retry or a dead letter ends a delivery.
         let applies = |left: &u64| *left > 0 && !topic.config.topic_name.starts_with('%');
         let table_left = self.state.store.table_bytes_left().filter(applies);
-        let mut limits = Limits { bounds: self.bounds(topic), share: None, table_left };
+        let keeps_unfinished = topic.config.keeps_unfinished();
+        let mut limits =
+            Limits { bounds: self.bounds(topic), share: None, keeps_unfinished, table_left };
         if self.shares_full_log(topic) {
             let topics = self.state.catalog.topic_count() as u64;
             limits.share = self.admission.space.lock().share(topics);
@@ -182,9 +191,13 @@ impl Appender {
             let Some(limits) = self.limits(&topic) else { continue };
             let meter = self.meter(&topic);
             self.measure(&topic, &meter, Urgency::Review).await?;
-            let (name, tally) = (topic.config.topic_name.clone(), meter.tally.lock());
-            let (unfinished, refusal) = (tally.unfinished(), tally.refusal(&limits));
-            reviewed.insert(topic.id, TopicUsage { topic: name, unfinished, refusal });
+            let (unfinished, refusal) = {
+                let tally = meter.tally.lock();
+                (tally.unfinished(), tally.refusal(&limits))
+            };
+            let holder = refusal.filter(|it| !it.is_bound()).map(|it| self.holder_of(&topic, it));
+            let name = topic.config.topic_name.clone();
+            reviewed.insert(topic.id, TopicUsage { topic: name, unfinished, refusal, holder });
         }
         self.admission.meters.lock().retain(|id, _| reviewed.contains_key(id));
         *self.admission.reviewed.lock() = reviewed.into_values().collect();
@@ -201,12 +214,13 @@ impl Appender {
         self.admission.reviewed.lock().iter().find(|usage| usage.topic == topic)?.refusal
     }
 
-    /// Returns the first topics that refuse sends because they fill the log.
-    pub(in crate::core) fn refusing_topics(&self) -> Vec<String> {
-        let reviewed = self.admission.reviewed.lock();
-        let refusing =
-            reviewed.iter().filter(|it| matches!(it.refusal, Some(Refusal::Log | Refusal::Table)));
-        refusing.take(REPORTED_MAX).map(|it| it.topic.clone()).collect()
+    /// Returns the first topics that refuse sends for lack of space, each with group and remedy.
+    pub(in crate::core) fn space_holders(&self) -> Vec<(String, String, String)> {
+        let row = |usage: &TopicUsage| {
+            let SpaceHolder { group, remedy } = usage.holder.clone()?;
+            Some((usage.topic.clone(), group, remedy))
+        };
+        self.admission.reviewed.lock().iter().filter_map(row).take(REPORTED_MAX).collect()
     }
 
     /// Returns whether sends since the last call make the next retention pass urgent.
@@ -226,7 +240,13 @@ fn depth_of(message: &OutgoingMessage) -> usize {
     properties::get(&message.properties, DEPTH).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits, ceilings: Usage) -> BrokerError {
+fn explain(
+    refusal: Refusal,
+    topic: &TopicInfo,
+    limits: &Limits,
+    ceilings: Usage,
+    remedy: impl FnOnce() -> String,
+) -> BrokerError {
     let name = &topic.config.topic_name;
     let kind = if is_queue_topic(&topic.config.attributes) { "queue" } else { "topic" };
     let at_bound = |bound: u64, unit: &str, option: &str| {
@@ -253,14 +273,13 @@ fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits, ceilings: Usage
         Refusal::Jobs => at_bound(limits.bounds.jobs, "jobs", MAX_JOBS.option),
         Refusal::Bytes => at_bound(limits.bounds.bytes, "bytes", MAX_BYTES.option),
         Refusal::Table => format!(
-            "{kind} {name} is among the largest in a table that has reached postgresBytesMax; \
-             delete topics, lower logBytesMax, end any transaction that holds back vacuum, or \
-             raise the limit"
+            "{kind} {name} is among the largest in a table that has reached postgresBytesMax; {}",
+            remedy()
         ),
         Refusal::Log => format!(
-            "topic {name} keeps unfinished messages, and the log has reached \
-             diskMaxUsedSpaceRatio or logBytesMax; let its consumer groups catch up, \
-             delete unused ones, or dismiss failed jobs"
+            "{kind} {name} keeps unfinished messages, and the log has reached \
+             diskMaxUsedSpaceRatio or logBytesMax; {}",
+            remedy()
         ),
     })
 }

@@ -62,6 +62,8 @@ pub(super) struct Measurement {
 pub(super) struct Limits {
     pub(super) bounds: Usage,
     pub(super) share: Option<Share>,
+    /// Whether unfinished jobs count against the share. If not, retention drops them.
+    pub(super) keeps_unfinished: bool,
     /// The bytes that are left in a table beyond its limit.
     pub(super) table_left: Option<u64>,
 }
@@ -114,7 +116,8 @@ impl Tally {
     pub(super) fn refusal(&self, limits: &Limits) -> Option<Refusal> {
         let Usage { jobs, bytes } = self.unfinished();
         let stored = self.measured.unwrap_or_default().stored_bytes + self.added.bytes;
-        if limits.share.is_some_and(|share| bytes + self.ended_bytes() >= share.bytes) {
+        let kept = if limits.keeps_unfinished { bytes } else { self.added.bytes };
+        if limits.share.is_some_and(|share| kept + self.ended_bytes() >= share.bytes) {
             Some(Refusal::Log)
         } else if limits
             .table_left
@@ -151,7 +154,7 @@ impl Tally {
         Ok(())
     }
 
-    fn headroom(&self, Limits { bounds, share, table_left }: &Limits) -> Usage {
+    fn headroom(&self, Limits { bounds, share, table_left, .. }: &Limits) -> Usage {
         let in_log = match share {
             // Children that stay pinned after their end would fill the disk.
             Some(share)

@@ -10,7 +10,6 @@ use waybill_protocol::recall::RecallHandle;
 use super::RecallError;
 use super::deliver::readable;
 use crate::core::append::Appender;
-use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::undue::Cancellation;
 use crate::error::BrokerError;
 use crate::limits;
@@ -266,7 +265,7 @@ impl Appender {
                     && let Some(row) = ParkedMessage::read(key, &value)
                     && row.position < until
                     && let Some(topic) = state.catalog.topic_by_id(row.queue.topic)
-                    && keeps_unfinished(&topic.config)
+                    && topic.config.keeps_unfinished()
                     && state.is_cancelled_by_all(&row)?
                 {
                     rows.push(row);

@@ -38,9 +38,9 @@ impl Manager {
     pub(crate) async fn store_transferred(&self, body: Bytes) -> Result<bool, BrokerError> {
         self.state.may_send()?;
         self.state.store.admit(Admit::Append)?;
-        if !self.retention.has_space_for_transfers()? {
-            let reason = "its log is within a tenth of diskMaxUsedSpaceRatio or logBytesMax, with \
-                          unfinished jobs or plain topics that must stay; give it more space";
+        if self.append.lacks_space() {
+            let reason = "unfinished messages fill its log up to diskMaxUsedSpaceRatio or \
+                          logBytesMax; give it more space";
             return Err(BrokerError::NoPermission(reason.into()));
         }
         if body.is_empty() {

@@ -45,7 +45,7 @@ pub enum PinReason {
     Half,
     /// The message was parked, and ages only from its arrival in its queue.
     Arrival,
-    /// A group has yet to read the message, and its topic keeps unfinished messages.
+    /// A group has yet to read the message, or it is a dead letter that awaits a decision.
     Unfinished,
 }
 
@@ -237,7 +237,7 @@ mod tests {
     use proptest::prelude::*;
     use waybill_store::{DiskUsage, ReservedSpace};
 
-    use super::super::disk::{DiskFacts, Level, LogLimit, Policy};
+    use super::super::disk::{DiskFacts, LogLimit, Policy};
     use super::*;
 
     const HOUR: i64 = 3_600_000;
@@ -259,7 +259,7 @@ mod tests {
     fn limit(policy: Policy, segments: &[SegmentInfo], usage: Option<DiskUsage>) -> LogLimit {
         let reserved = ReservedSpace { segment: 100, spare: 0, writable: 0, missing: 0 };
         let disk = DiskFacts { usage, reserved, is_full: false };
-        disk.log_limit(policy, log_bytes(segments), Level::Limit)
+        disk.log_limit(policy, log_bytes(segments))
     }
 
     fn plan_beside(

@@ -3,10 +3,7 @@
 use waybill_store::{DiskUsage, ReservedSpace};
 
 use super::fit::TruncationSpace;
-use super::margins::{
-    AMPLE_SEGMENTS, OWN_DISK_DIVISOR, ROWS_FACTOR, SPARE_MARGIN_DIVISOR, TRANSFER_TENTHS,
-    WARNING_DIVISOR,
-};
+use super::margins::{AMPLE_SEGMENTS, OWN_DISK_DIVISOR, ROWS_FACTOR, SPARE_MARGIN_DIVISOR};
 
 /// The configured retention limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,27 +14,6 @@ pub struct Policy {
     pub disk_max_percent: u64,
     /// Maximum log size in bytes; 0 disables the limit.
     pub log_bytes_max: u64,
-}
-
-/// A level of the configured limits.
-#[derive(Debug, Clone, Copy)]
-pub enum Level {
-    /// Messages are dropped above it.
-    Limit,
-    /// Unread messages cause a warning above it.
-    Warning,
-    /// Transfers from other brokers are refused above it.
-    Transfers,
-}
-
-impl Level {
-    fn of(self, limit: u64) -> u64 {
-        match self {
-            Self::Limit => limit,
-            Self::Warning => limit - limit / WARNING_DIVISOR,
-            Self::Transfers => limit.saturating_mul(TRANSFER_TENTHS) / 10,
-        }
-    }
 }
 
 /// The size that the log may have.
@@ -125,15 +101,14 @@ impl DiskFacts {
         Some(DiskUsage { used, ..usage })
     }
 
-    /// Returns the size up to which a log of now `log_bytes` stays within a level of the limits.
+    /// Returns the size up to which a log of now `log_bytes` stays within the limits.
     #[must_use]
-    pub fn log_limit(&self, policy: Policy, log_bytes: u64, level: Level) -> LogLimit {
-        let most =
-            if policy.log_bytes_max == 0 { u64::MAX } else { level.of(policy.log_bytes_max) };
+    pub fn log_limit(&self, policy: Policy, log_bytes: u64) -> LogLimit {
+        let most = if policy.log_bytes_max == 0 { u64::MAX } else { policy.log_bytes_max };
         let Some(usage) = self.limited(policy) else {
             return LogLimit { bytes: most, on_disk: u64::MAX, filled_by_others: false };
         };
-        let allowed = allowed_bytes(level.of(policy.disk_max_percent), usage);
+        let allowed = allowed_bytes(policy.disk_max_percent, usage);
         let others = usage.used.saturating_sub(log_bytes);
         let on_disk = allowed.saturating_sub(others).max(usage.total / OWN_DISK_DIVISOR);
         LogLimit { bytes: most.min(on_disk), on_disk, filled_by_others: others > allowed }

@@ -59,13 +59,6 @@ pub(super) const RESERVE_DISK_DIVISOR: u64 = 3;
 /// steady sender of ids would fill a small log, and then be refused for days.
 pub(super) const IDS_DIVISOR: u64 = 8;
 
-/// Unread messages cause a warning when this part of the space remains.
-pub(super) const WARNING_DIVISOR: u64 = 20;
-
-/// A broker takes the messages of another only below so many tenths of its limits, since they would
-/// push out its own.
-pub(super) const TRANSFER_TENTHS: u64 = 9;
-
 /// How short the disk is of space. Dropping segments must free one part in this many of their
 /// size, or moving their pinned messages would cost too much.
 #[derive(Debug, Clone, Copy)]

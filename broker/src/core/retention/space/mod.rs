@@ -26,7 +26,7 @@ use waybill_store::{PinnedBytes, SegmentInfo, TruncationNeed};
 use choice::{Goal, Obstacles, plan_around};
 pub use choice::{PinReason, Plan, TruncationCause, log_bytes};
 use disk::allowed_bytes;
-pub use disk::{DiskFacts, Level, LogLimit, Policy};
+pub use disk::{DiskFacts, LogLimit, Policy};
 use fit::TruncationSpace;
 use margins::{
     EARLY_DROP_FACTOR, EARLY_LOG_SEGMENTS, FULL_BUCKET_MOVE_DIVISOR, GAIN_FACTOR, IDS_DIVISOR,
@@ -90,7 +90,6 @@ pub struct SpacePlan {
     /// vain, and no job could end after that. So it is abandoned.
     pub rows_at_risk: u64,
     facts: SpaceFacts,
-    policy: Policy,
     oldest_ms: i64,
     scarce: Option<TruncationSpace>,
     pressure: Pressure,
@@ -100,7 +99,7 @@ pub struct SpacePlan {
 #[must_use]
 pub fn divide(facts: SpaceFacts, policy: Policy, now_ms: i64) -> SpacePlan {
     let disk = facts.disk;
-    let limit = disk.log_limit(policy, log_bytes(&facts.segments), Level::Limit);
+    let limit = disk.log_limit(policy, log_bytes(&facts.segments));
     let oldest_ms = now_ms.saturating_sub(policy.age_ms);
     let due = due(&facts.segments, oldest_ms, limit);
     let scarce = disk.scarce_space(facts.rows_bytes);
@@ -138,7 +137,6 @@ pub fn divide(facts: SpaceFacts, policy: Policy, now_ms: i64) -> SpacePlan {
         arrivals,
         rows_at_risk,
         facts,
-        policy,
         oldest_ms,
         scarce,
         pressure,
@@ -146,8 +144,7 @@ pub fn divide(facts: SpaceFacts, policy: Policy, now_ms: i64) -> SpacePlan {
 }
 
 /// Returns the segments that are older than `oldest_ms` or beyond the limit, whatever is pinned.
-#[must_use]
-pub fn due(segments: &[SegmentInfo], oldest_ms: i64, limit: LogLimit) -> Plan {
+fn due(segments: &[SegmentInfo], oldest_ms: i64, limit: LogLimit) -> Plan {
     plan_around(Goal { oldest_ms, log_bytes: limit.bytes }, segments, &Obstacles::NONE)
 }
 
@@ -215,21 +212,12 @@ impl SpacePlan {
     /// Returns how far an early truncation may reach, or `None` if none is needed or could gain.
     ///
     /// The checkpoints of running jobs can be far larger than the spares, so the log may have to
-    /// shrink while it is within its limits. It must then stop at `first_to_keep`, the first message
-    /// that users expect to last until those limits.
+    /// shrink while it is within its limits.
     #[must_use]
-    pub fn early_reach(&self, first_to_keep: u64) -> Option<u64> {
-        if !self.is_tight {
-            return None;
-        }
-        let SpaceFacts { disk, segments, log, .. } = &self.facts;
-        let usage = disk.limited(self.policy)?;
-        let until = if usage.used > allowed_bytes(self.policy.disk_max_percent, usage) {
-            log.end
-        } else {
-            first_to_keep.max(due(segments, self.oldest_ms, self.limit).start().unwrap_or(0))
-        };
-        if until < log.start + self.scarce?.least_drop() { None } else { Some(until) }
+    pub fn early_reach(&self) -> Option<u64> {
+        let log = &self.facts.log;
+        let could_gain = log.end >= log.start + self.scarce?.least_drop();
+        if self.is_tight && could_gain { Some(log.end) } else { None }
     }
 
     /// Like [`Self::choose`], for an early truncation. Returns `None` if it would gain too little.

@@ -3,7 +3,7 @@
 use waybill_store::SegmentInfo;
 
 use super::choice::{PinReason, log_bytes};
-use super::disk::{DiskFacts, Level, Policy, allowed_bytes};
+use super::disk::{DiskFacts, Policy, allowed_bytes};
 use super::margins::{BURST_SEGMENTS, RESERVE_DISK_DIVISOR, RESERVE_LOG_DIVISOR};
 
 /// What a pass has found pinned.
@@ -46,7 +46,7 @@ pub fn send_limits(
     let start = segments.first()?.base;
     let segment = segments.last().map(|active| active.end - active.base)?;
     let log_bytes = log_bytes(segments);
-    let limit = disk.log_limit(policy, log_bytes, Level::Limit);
+    let limit = disk.log_limit(policy, log_bytes);
     let kept_free = disk
         .limited(policy)
         .map_or(u64::MAX, |usage| usage.total - allowed_bytes(policy.disk_max_percent, usage));

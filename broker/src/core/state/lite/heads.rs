@@ -26,6 +26,17 @@ pub(crate) struct Heads {
     pub(in crate::core) count: Option<u64>,
     /// No lite topic ends below this offset of the parent.
     pub(in crate::core) swept_below: u64,
+    /// What retention has found at its last search.
+    pub(in crate::core) first_unread: FirstUnread,
+}
+
+/// The oldest message of a parent that still awaits a group. By default, all do.
+#[derive(Debug, Clone, Default)]
+pub(in crate::core) struct FirstUnread {
+    /// Its offset in the parent, or the parent's end.
+    pub(in crate::core) offset: u64,
+    /// The group that has yet to read it; empty if its lite topic has no reader.
+    pub(in crate::core) group: String,
 }
 
 /// Returns the lite topic of a stored message.

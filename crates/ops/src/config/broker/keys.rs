@@ -123,16 +123,16 @@ keys! {
     /// second. 0 turns that off.
     verify_log_every: u64 =
         "verifyLogEvery", 7 * 24 * 3_600_000, Number(0, 366 * 24 * 3_600_000), "ms", Dynamic;
-    /// Older messages are dropped, consumed or not, one segment at a time. Downtime of the broker
-    /// is not counted. A topic can have a shorter time: `waybill topic create --retention`, or its
-    /// attribute `reserve.time` in hours.
+    /// Older messages are dropped once they are finished, one segment at a time. Downtime of the
+    /// broker is not counted. Unfinished ones stay, unless their topic has `--unfinished drop` or a
+    /// `--retention` of its own.
     file_reserved_time: u64 = "fileReservedTime", 72, Number(1, 876_000), "hours", Dynamic;
-    /// Disk usage above which the oldest messages are dropped early. The log may always use a
-    /// twentieth of the disk. 100 lets the disk fill up.
+    /// Disk usage above which finished messages are dropped early, and then sends are refused. The
+    /// log may always use a twentieth of the disk. 100 lets the disk fill up.
     disk_max_used_space_ratio: u64 =
         "diskMaxUsedSpaceRatio", 75, Number(10, 100), "percent", Dynamic;
-    /// Log size above which the oldest messages are dropped early; at least 4 segments. 0: no
-    /// limit.
+    /// Log size above which finished messages are dropped early, and then sends are refused; at
+    /// least 4 segments. 0: no limit.
     log_bytes_max: u64 = "logBytesMax", 0, ZeroOr(4 * MIB, LOG_BYTES_MAX), "bytes", Dynamic;
     /// Unfinished messages at which a topic without a bound of its own refuses sends. 0: no bound.
     topic_unfinished_max: u64 =

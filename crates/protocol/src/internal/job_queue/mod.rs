@@ -24,9 +24,7 @@ pub use self::versions::{
     SettingsVersion, SharedChange, StatedSettings, VersionedSettings, Versions,
 };
 use crate::deduplication::{self, DedupBy};
-use crate::group_settings::{
-    Attributes, FAIRNESS_KEY, KEEP_FAILED, ON_EXPIRY, RESULTS, SLOTS, TOPICS,
-};
+use crate::group_settings::{Attributes, FAIRNESS_KEY, ON_EXPIRY, RESULTS, SLOTS, TOPICS};
 use crate::internal::shell::quote;
 use crate::job::results;
 use crate::names::{
@@ -60,7 +58,6 @@ pub const PULL_WARNING: &str = "A RocketMQ consumer pulls from this job queue, s
     brokers.";
 
 const DAY_MS: i64 = 86_400_000;
-const KEEP_FAILED_MS: i64 = 30 * DAY_MS;
 /// The message queues of the topic, which are its priorities unless it is ordered.
 const MESSAGE_QUEUES: i32 = 10;
 /// In the middle, so that a job can be more or less urgent than the usual ones.
@@ -76,12 +73,6 @@ pub fn is_queue_topic(attributes: &Attributes) -> bool {
 #[must_use]
 pub fn is_queue_group(attributes: &Attributes) -> bool {
     attributes.contains_key(MARK)
-}
-
-/// Returns the time for which a group keeps its dead letters, if retention does not decide.
-#[must_use]
-pub fn keep_failed_ms(group: &Attributes) -> Option<i64> {
-    KEEP_FAILED.number(group).or_else(|| is_queue_group(group).then_some(KEEP_FAILED_MS))
 }
 
 /// Checks the name of a job queue, which includes any namespace.

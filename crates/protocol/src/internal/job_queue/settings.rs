@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::versions::attribute;
-use super::{DAY_MS, DELAY_MAX_MS, keep_failed_ms};
+use super::{DAY_MS, DELAY_MAX_MS};
 use crate::group_settings::{self as rows, Setting};
 use crate::internal::shell::quote;
 use crate::internal::unfinished::{MAX_BYTES, MAX_JOBS};
@@ -140,7 +140,7 @@ pub const FIELDS: &[Field] = &[
         name: "keepFailedMs",
         option: "keep-failed",
         label: "failed jobs stay for",
-        meaning: "How long a failed job stays; 30 days by default",
+        meaning: "Drop a failed job after this time; by default it stays until it is dealt with",
         kind: Kind::Millis,
         target: Target::Attribute(&rows::KEEP_FAILED),
     },
@@ -270,9 +270,6 @@ impl Field {
             Target::RetryDelay => Some(backoff(group).initial.into()),
             Target::MaxRetryDelay => Some(backoff(group).max.into()),
             Target::Attribute(row) if row.is_rate() => rate(row.text(attributes)?),
-            Target::Attribute(row) if row.key == rows::KEEP_FAILED.key => {
-                keep_failed_ms(attributes).map(Value::from)
-            }
             Target::Attribute(row) => row.number(attributes).map(Value::from),
         }
     }

@@ -125,12 +125,14 @@ bodies! {
         instance: String,
         /// Used space of the store's disk, in percent, if known.
         disk_percent: Option<u64>,
-        /// The usage above which retention drops messages early.
+        /// The usage above which retention drops finished messages early.
         disk_max_percent: u64,
         /// The reason why the store rejects messages, if it does.
         store_problem: Option<String>,
         /// Some of the topics that refuse sends, because unfinished messages fill the log.
         refusing_topics: Vec<String>,
+        /// For those: the topic, the group that holds its space if one does, and the remedy.
+        space_holders: Vec<(String, String, String)>,
         /// Some of the topics that refuse sends at their bound or at a ceiling.
         bounded_topics: Vec<String>,
         /// Users whose clients recently signed with a wrong secret key.
@@ -177,8 +179,6 @@ bodies! {
         ending_soon: u64,
         /// Unfinished messages that have had three attempts or more.
         failing: u64,
-        /// Unfinished messages that retention drops soon.
-        dropped_soon: u64,
     }
 
     /// Requests topics in the order of their names.

@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::pinned::Pins;
+use self::pinned::{Pins, QueuePins};
 use super::Shared;
 use super::read::range;
 use crate::error::StoreError;
@@ -137,6 +137,7 @@ impl Shared {
                 min = min.min(from);
                 pinned_from.push((queue, min.max(old_min)));
             }
+            min = pins.get(&queue).and_then(QueuePins::bound).map_or(min, |bound| min.min(bound));
             if min > old_min {
                 mins.insert(queue, min);
             }

@@ -27,11 +27,20 @@ pub struct QueuePins {
     pub offsets: Vec<u64>,
     /// All messages from this offset on. The queue's lower bound stops here.
     pub from: Option<u64>,
+    /// The lower bound also stops here, but the later messages stay only if they are pinned. The
+    /// others leave gaps in the queue.
+    pub sparse_from: Option<u64>,
     /// Below this offset, a recent arrival in the queue does not pin a message that was parked.
     pub arrivals_from: u64,
 }
 
 impl QueuePins {
+    /// Returns the offset at which the queue's lower bound stops.
+    #[must_use]
+    pub fn bound(&self) -> Option<u64> {
+        self.from.into_iter().chain(self.sparse_from).min()
+    }
+
     fn has(&self, offset: u64) -> bool {
         self.from.is_some_and(|from| offset >= from) || self.offsets.binary_search(&offset).is_ok()
     }
@@ -46,9 +55,9 @@ pub struct PinnedBytes {
     pub half: u64,
     /// Messages that were parked, and have not been in their queues for long enough.
     pub arrived: u64,
-    /// Messages of [`QueuePins::offsets`].
+    /// Messages of [`QueuePins::offsets`] that the lower bound may pass.
     pub single: u64,
-    /// Messages of [`QueuePins::from`].
+    /// Messages from [`QueuePins::bound`] on.
     pub unread: u64,
 }
 
@@ -189,6 +198,7 @@ impl<'a> PinScan<'a> {
         };
         let entries = self.shared.entries(queue, first, PAGE)?;
         let Some(next) = entries.last().map(|last| last.offset + 1) else { return Ok(Vec::new()) };
+        let sparse_from = self.pins.get(&queue).and_then(|pins| pins.sparse_from);
         let mut found = Vec::new();
         for (entry, linked_at) in entries.iter().zip(self.shared.links_of(&entries)?) {
             if linked_at.unwrap_or(entry.position) >= self.until.max(self.expire) {
@@ -198,8 +208,9 @@ impl<'a> PinScan<'a> {
                 // The scan of the arrivals has found it.
                 _ if linked_at.is_some_and(|at| at >= self.expire) => continue,
                 Some(from) if entry.offset >= from => PinSource::Unread(*entry),
-                _ if offsets.binary_search(&entry.offset).is_ok() => PinSource::Single(*entry),
-                _ => continue,
+                _ if offsets.binary_search(&entry.offset).is_err() => continue,
+                _ if sparse_from.is_some_and(|at| entry.offset >= at) => PinSource::Unread(*entry),
+                _ => PinSource::Single(*entry),
             };
             found.push(self.message(source, queue, entry.position, entry.len));
         }

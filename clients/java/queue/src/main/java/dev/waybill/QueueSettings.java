@@ -61,7 +61,7 @@ public final class QueueSettings {
     return with("lateAfter", time);
   }
 
-  /** Sets how long a failed job stays. */
+  /** Sets the time after which a failed job is dropped; by default it stays. */
   public QueueSettings keepFailed(Duration time) {
     return with("keepFailed", time);
   }
