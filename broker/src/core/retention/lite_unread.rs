@@ -83,7 +83,10 @@ impl Retainer {
             }
         }
         let (offset, group) = positions.into_iter().min().unwrap_or((head.first, ""));
-        Ok((offset <= head.last).then(|| FirstUnread { offset, group: group.to_owned() }))
+        if offset > head.last {
+            return Ok(None);
+        }
+        Ok(Some(FirstUnread { offset, group: group.to_owned() }))
     }
 
     /// Counts the messages at these offsets of the parent that the group has yet to receive.

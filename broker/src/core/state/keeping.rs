@@ -65,7 +65,8 @@ impl State {
     pub(in crate::core) fn ends_deliveries(&self, topic: &TopicInfo) -> bool {
         let name = &topic.config.topic_name;
         let owner = name.strip_prefix(DLQ_PREFIX).or_else(|| name.strip_prefix(RETRY_PREFIX));
-        name.contains(results::PREFIX) || owner.is_some_and(|it| self.catalog.group(it).is_some())
+        name.contains(results::PREFIX)
+            || owner.is_some_and(|group| self.catalog.group(group).is_some())
     }
 
     /// Returns the first offset that the slowest group has yet to read, if a group reads the queue.

@@ -59,7 +59,7 @@ Example:
     #[command(after_help = "\
 This command consumes as a member of the group: each delivery counts as an attempt, and the whole
 group skips the messages that do not match a filter. `waybill message peek` shows messages
-without consuming them.
+without consuming them. Without --ack, the group must exist.
 
 Examples:
   waybill message receive --topic orders --group billing

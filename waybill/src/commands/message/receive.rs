@@ -26,7 +26,7 @@ pub(crate) struct ReceiveArgs {
     /// The topic to receive from
     #[arg(long, value_parser = names::topic)]
     topic: String,
-    /// The consumer group, which must exist unless --ack is given
+    /// The consumer group
     #[arg(long, value_parser = names::group)]
     group: String,
     /// Receive only messages with one of these tags, separated by ||

@@ -89,7 +89,9 @@ impl Appender {
                 add(Reason::Results, results, end - min);
             }
             for derived in [retry_topic_of_group(name), results::topic(name)] {
-                all.extend(state.catalog.topic(&derived).iter().flat_map(|it| self.backlogs(it)));
+                all.extend(
+                    state.catalog.topic(&derived).iter().flat_map(|topic| self.backlogs(topic)),
+                );
             }
         }
         all.retain(|holding| holding.messages > 0);
@@ -146,8 +148,11 @@ impl Appender {
     fn remedy(&self, holding: &Holding) -> String {
         let name = &holding.group;
         let (group, topic) = (quote(name), quote(&holding.topic.config.topic_name));
-        let is_queue =
-            self.state.catalog.group(name).is_some_and(|it| is_queue_group(&it.config.attributes));
+        let is_queue = self
+            .state
+            .catalog
+            .group(name)
+            .is_some_and(|group| is_queue_group(&group.config.attributes));
         let has_others = self.state.keeping_groups(holding.topic.id).len() > 1;
         // With --unfinished keep, a retention time would concern only finished messages.
         let expire = format!("waybill topic update {topic} --retention 1d --unfinished drop");

@@ -195,7 +195,9 @@ impl Appender {
                 let tally = meter.tally.lock();
                 (tally.unfinished(), tally.refusal(&limits))
             };
-            let holder = refusal.filter(|it| !it.is_bound()).map(|it| self.holder_of(&topic, it));
+            let holder = refusal
+                .filter(|limit| !limit.is_bound())
+                .map(|limit| self.holder_of(&topic, limit));
             let name = topic.config.topic_name.clone();
             reviewed.insert(topic.id, TopicUsage { topic: name, unfinished, refusal, holder });
         }
