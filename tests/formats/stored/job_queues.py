@@ -27,7 +27,8 @@ SETTINGS = {
         retries=5,
         retryDelayMs=5_000,
         maxRetryDelayMs=3_600_000,
-        keepFailedMs=30 * DAY * 1000,
+        # No time was chosen, so none is reported.
+        keepFailedMs=False,
         ordered=False,
     ),
     "steps": dict(ordered=True),
