@@ -174,14 +174,14 @@ spec:
                     it owns.
                   type: boolean
                 keepFailedMs:
-                  description: "How long a dead letter stays, in milliseconds, whatever the retention of other messages."
+                  description: "Milliseconds after which a dead letter is dropped. By default it stays until it is redriven\nor dismissed."
                   format: int64
                   maximum: 315360000000.0
                   minimum: 1000.0
                   nullable: true
                   type: integer
                 keepResultsMs:
-                  description: "How long a result stays at least, in milliseconds, however short space is."
+                  description: "How long a result stays at least, in milliseconds, however short space is. If left out, the\ngroup keeps the time that it has."
                   format: int64
                   maximum: 315360000000.0
                   minimum: 1000.0

@@ -179,14 +179,14 @@ spec:
                   nullable: true
                   properties:
                     hours:
-                      description: "Hours after which messages are deleted. Brokers reject a value above the Broker's\nretention.hours, which is the default."
+                      description: "Hours after which messages are deleted, even unfinished ones unless keepUnfinished is true.\nBrokers reject a value above the Broker's retention.hours."
                       format: int64
                       maximum: 876000.0
                       minimum: 1.0
                       nullable: true
                       type: integer
                     keepUnfinished:
-                      description: "Keeps each message until all consumer groups of the topic have finished it, whatever its\nage. At the disk's limit, the topic then refuses sends."
+                      description: "Keeps each message until all consumer groups have finished it, and refuses sends in a full\nlog. Defaults to true without hours. Only false ends a true that the topic has."
                       nullable: true
                       type: boolean
                   type: object

@@ -441,7 +441,7 @@ spec:
                   properties:
                     diskMaxPercent:
                       description: >-
-                        Disk usage in percent above which the oldest messages are deleted
+                        Disk usage in percent above which finished messages are deleted
                         (diskMaxUsedSpaceRatio).
                       format: int64
                       maximum: 100.0
@@ -449,14 +449,14 @@ spec:
                       nullable: true
                       type: integer
                     hours:
-                      description: "Hours after which messages are deleted, consumed or not (fileReservedTime)."
+                      description: "Hours after which finished messages are deleted (fileReservedTime)."
                       format: int64
                       maximum: 876000.0
                       minimum: 1.0
                       nullable: true
                       type: integer
                     logBytesMax:
-                      description: "Log size, such as 4Gi, above which the oldest messages are deleted; 0 for no limit\n(logBytesMax)."
+                      description: "Log size, such as 4Gi, above which finished messages are deleted; 0 for no limit\n(logBytesMax)."
                       maximum: 1.152921504606847e+18
                       minimum: 0.0
                       nullable: true

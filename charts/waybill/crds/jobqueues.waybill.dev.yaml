@@ -140,7 +140,7 @@ spec:
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 keepFailed:
-                  description: "How long a failed job stays. Defaults to 720h, which is 30 days."
+                  description: "Drops a failed job after this time. By default it stays until it is redriven or dismissed."
                   maxLength: 32
                   nullable: true
                   type: string
@@ -150,7 +150,7 @@ spec:
                     - message: must be from 1s to 87600h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('87600h')
                 keepResults:
-                  description: "How long a result stays at least, however short space is. Results then count against the\nqueue in a full log."
+                  description: "How long a result stays at least, however short space is. Results then count against the\nqueue in a full log. If left out, the queue keeps the time that it has."
                   maxLength: 32
                   nullable: true
                   type: string
