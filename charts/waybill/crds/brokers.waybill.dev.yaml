@@ -449,7 +449,7 @@ spec:
                       nullable: true
                       type: integer
                     hours:
-                      description: "Hours after which finished messages are deleted (fileReservedTime)."
+                      description: Hours after which finished messages are deleted (fileReservedTime).
                       format: int64
                       maximum: 876000.0
                       minimum: 1.0

@@ -174,7 +174,9 @@ spec:
                     it owns.
                   type: boolean
                 keepFailedMs:
-                  description: "Milliseconds after which a dead letter is dropped. By default it stays until it is redriven\nor dismissed."
+                  description: |-
+                    Milliseconds after which a dead letter is dropped. By default it stays until it is redriven
+                    or dismissed.
                   format: int64
                   maximum: 315360000000.0
                   minimum: 1000.0

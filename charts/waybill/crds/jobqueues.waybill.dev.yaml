@@ -140,7 +140,9 @@ spec:
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 keepFailed:
-                  description: "Drops a failed job after this time. By default it stays until it is redriven or dismissed."
+                  description: >-
+                    Drops a failed job after this time. By default it stays until it is redriven or
+                    dismissed.
                   maxLength: 32
                   nullable: true
                   type: string
