@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import queue
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,12 +15,15 @@ from programs import Workers, wait_until, waybill
 SWITCH = "enableGrpcChannelReceiptHandleRenew"
 # With renewal on, a lease lasts for 60 s. A job that outlasts it shows who renews it.
 JOB_S = 70
-VICTIMS = ("the worker", "its sidecar", "both")
+# Longer than the 30 s for which a broker waits for a sidecar's heartbeat.
+OUTAGE_S = 40
+LONG_OUTAGE = f"its sidecar, for {OUTAGE_S} s"
+VICTIMS = ("the worker", "its sidecar", LONG_OUTAGE, "both")
 
 
 @dataclass(frozen=True)
 class Trial:
-    """One of the six cases."""
+    """One of the eight cases."""
 
     victim: str
     is_renewed: bool
@@ -28,6 +32,11 @@ class Trial:
     def name(self) -> str:
         """The case, as a line of progress begins."""
         return f"renewal {'on' if self.is_renewed else 'off'}, kill -9 {self.victim}"
+
+    @property
+    def needs_heartbeats(self) -> bool:
+        """Whether the job moves because no sidecar speaks for its worker."""
+        return self.is_renewed and self.victim in (LONG_OUTAGE, "both")
 
 
 def describe_group(broker: Program) -> dict[str, list[dict[str, int]]]:
@@ -45,6 +54,51 @@ def wait_for_ack(broker: Program) -> None:
     wait_until("the job is acknowledged", lambda: not describe_group(broker)["topics"][0]["lag"])
 
 
+def expect_no_event(trial: Trial, workers: Workers, seconds: int) -> None:
+    """Waits, and exits if a worker starts or finishes the job meanwhile."""
+    with contextlib.suppress(queue.Empty):
+        event = workers.events.get(timeout=seconds)
+        sys.exit(f"{trial.name}: the {event.worker} worker has {event.kind} the job")
+
+
+def expect_event(trial: Trial, workers: Workers, expected: str) -> None:
+    """Waits for the next event, and exits if it is another."""
+    event = workers.next_event()
+    if f"{event.worker} {event.kind}" != expected:
+        sys.exit(f"{trial.name}: the {event.worker} worker has {event.kind} the job")
+
+
+def minutes_left(broker: Program) -> float:
+    """Returns the time until the job's lease ends."""
+    listed = json.loads(waybill("lease list --output json", broker.address))
+    return float(listed["leases"][0]["deadline"] - listed["now"]) / 60_000
+
+
+def watch(trial: Trial, workers: Workers, broker: Program, sidecar: Program) -> str:
+    """Kills the victims. Returns what became of the job."""
+    killed_at = time.monotonic()
+    # The sidecar dies first, so that it cannot report the worker's death.
+    if trial.victim != "the worker":
+        sidecar.kill()
+    if trial.victim in ("the worker", "both"):
+        workers.processes["first"].kill()
+
+    if trial.victim == "the worker" or trial.needs_heartbeats:
+        expect_event(trial, workers, "second started")
+        verb = "began a second time after" if trial.victim == LONG_OUTAGE else "moved in"
+        return f"{verb} {time.monotonic() - killed_at:.0f} s"
+    if trial.victim == "both":
+        expect_no_event(trial, workers, JOB_S)
+        return f"waits for its lease: {minutes_left(broker):.0f} more minutes"
+    if trial.victim == LONG_OUTAGE:
+        expect_no_event(trial, workers, OUTAGE_S)
+    sidecar.replace()
+    expect_event(trial, workers, "first finished")
+    wait_for_ack(broker)
+    expect_no_event(trial, workers, 0)
+    return f"finished once; renewals: {sidecar.count('waybill_sidecar_receipts_renewed_total')}"
+
+
 def run(trial: Trial, python: Path) -> str:
     """Runs a case on a cluster of its own. Returns what became of the job."""
     workers = Workers(python)
@@ -57,45 +111,23 @@ def run(trial: Trial, python: Path) -> str:
         workers.next_event()
         stack.enter_context(workers.running("second", other_sidecar.address))
         wait_for_two_members(cluster.broker)
-
-        killed_at = time.monotonic()
-        # The sidecar dies first, so that it cannot report the worker's death.
-        if trial.victim != "the worker":
-            sidecar.kill()
-        if trial.victim == "its sidecar":
-            sidecar.replace()
-        else:
-            workers.processes["first"].kill()
-        event = workers.next_event()
-        seconds = time.monotonic() - killed_at
-
-        expected = "first finished" if trial.victim == "its sidecar" else "second started"
-        if f"{event.worker} {event.kind}" != expected:
-            sys.exit(f"{trial.name}: the {event.worker} worker has {event.kind} the job")
-        if event.kind == "started":
-            outcome = f"moved to the other worker in {seconds:.0f} s"
-        else:
-            wait_for_ack(cluster.broker)
-            if not workers.events.empty():
-                sys.exit(f"{trial.name}: the job has run twice")
-            renewals = sidecar.count("waybill_sidecar_receipts_renewed_total")
-            outcome = f"finished once; renewals: {renewals}"
+        outcome = watch(trial, workers, cluster.broker, sidecar)
     # One write, so that the lines of two threads do not mix.
     print(f"   {trial.name}: {outcome}\n", end="")
     return outcome
 
 
 def show(python: Path) -> None:
-    """Runs the cases side by side, and prints their table. Exits if a job is lost or repeated."""
+    """Runs the cases side by side, and prints their table. Exits if one ends otherwise."""
     print(f"\n2. Kill processes during a job of {JOB_S} s. Renewal is {SWITCH}.")
     print("   On: a lease lasts 60 s, and the sidecar renews it. Off: one lease lasts 15 minutes.")
     print("   A second worker waits at another sidecar. Both use RocketMQ's Python client.")
-    print("   A sidecar that dies alone is replaced. All six cases now run side by side.\n")
+    print("   A sidecar that dies alone is replaced. All eight cases now run side by side.\n")
     trials = [Trial(victim, is_renewed) for victim in VICTIMS for is_renewed in (True, False)]
     with ThreadPoolExecutor(len(trials)) as pool:
         outcomes = {trial: pool.submit(run, trial, python) for trial in trials}
-    print(f"\n   {'killed':14}{'renewal on':38}renewal off")
+    print(f"\n   {'killed':24}{'renewal on':34}renewal off")
     for victim in VICTIMS:
         renewed = outcomes[Trial(victim, is_renewed=True)].result()
         unrenewed = outcomes[Trial(victim, is_renewed=False)].result()
-        print(f"   {victim:14}{renewed:38}{unrenewed}")
+        print(f"   {victim:24}{renewed:34}{unrenewed}")

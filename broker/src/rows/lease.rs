@@ -12,7 +12,7 @@
 //! - One byte with the version (high nibble, 1 or 2) and flags: 1 = uncounted, 2 = order group, 4 =
 //!   last change known, 8 = attempt id.
 //! - In version 2, a non-zero byte of further flags: 1 = duration chosen by the client, 2 = deaths,
-//!   4 = lethal. A lease without these is written as version 1, which older programs can read.
+//!   4 = lethal, 8 = unrenewed. A lease without these is written as version 1.
 //! - Varints: pop time, invisible duration (zigzag), pop time − first pop time, attempts, changes,
 //!   holder.
 //! - If flagged, the order group: u32 big-endian.
@@ -50,6 +50,8 @@ const ATTEMPT: u8 = 8;
 const FURTHER_NAMED: u8 = 1;
 const FURTHER_DEATHS: u8 = 2;
 const FURTHER_LETHAL: u8 = 4;
+const FURTHER_UNRENEWED: u8 = 8;
+const FURTHER_FLAGS: u8 = FURTHER_NAMED | FURTHER_DEATHS | FURTHER_LETHAL | FURTHER_UNRENEWED;
 const BEING_RESET: u8 = 1;
 /// The index in this array is the number on disk.
 const CHANGED_BY: [ChangedBy; 7] = [
@@ -104,9 +106,10 @@ pub struct LeaseRecord {
     pub deaths: u32,
     /// Whether a holder died with this message as its only lease.
     pub lethal: bool,
-    /// Whether the client chose the invisible duration, in which case silence does not end the
-    /// lease.
+    /// Whether the client chose the invisible duration, which then outlasts that client.
     pub client_chose_duration: bool,
+    /// Whether the message was delivered with renewal off, so that the lease outlasts its sidecar.
+    pub is_unrenewed: bool,
 }
 
 impl LeaseRecord {
@@ -128,6 +131,7 @@ impl LeaseRecord {
         deaths: 0,
         lethal: false,
         client_chose_duration: false,
+        is_unrenewed: false,
     };
 
     /// Returns the row that a restore from a backup leaves of a lease that sidecars renew.
@@ -246,9 +250,7 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         VERSION_2 => value.u8()?,
         _ => return Err(RowError::Version(head)),
     };
-    if head & VERSION_2 != 0
-        && (further == 0 || further & !(FURTHER_NAMED | FURTHER_DEATHS | FURTHER_LETHAL) != 0)
-    {
+    if head & VERSION_2 != 0 && (further == 0 || further & !FURTHER_FLAGS != 0) {
         return Err(RowError::Version(further));
     }
     let pop_time = value.varint(MAX_POP_MS)?;
@@ -271,6 +273,7 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         deaths: 0,
         lethal: further & FURTHER_LETHAL != 0,
         client_chose_duration: further & FURTHER_NAMED != 0,
+        is_unrenewed: further & FURTHER_UNRENEWED != 0,
     };
     if head & CHANGED != 0 {
         lease.changed_by = *CHANGED_BY.get(usize::from(value.u8()?)).ok_or(RowError::Value)?;
@@ -350,7 +353,8 @@ pub fn write_lease(lease: &LeaseRecord, out: &mut Vec<u8>) {
     let flags = flags | flag(lease.attempt_id_hash != 0, ATTEMPT);
     let further = flag(lease.client_chose_duration, FURTHER_NAMED)
         | flag(lease.deaths != 0, FURTHER_DEATHS)
-        | flag(lease.lethal, FURTHER_LETHAL);
+        | flag(lease.lethal, FURTHER_LETHAL)
+        | flag(lease.is_unrenewed, FURTHER_UNRENEWED);
     match further {
         0 => out.push(VERSION | flags),
         further => out.extend_from_slice(&[VERSION_2 | flags, further]),

@@ -16,7 +16,7 @@ use waybill_protocol::remoting::pop_info::{
     MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
 };
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, CLIENT_SLOTS, Command, HELD_MAX, JsonBody, NAMED_BY_CLIENT,
+    CLIENT_LEASES, CLIENT_SLOTS, Command, HELD_MAX, JsonBody, NAMED_BY_CLIENT, UNRENEWED,
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
     PopMessageResponseHeader, QueueRequestHeader, SLOT_EPOCH, SLOT_OPENING, SUBSCRIBED_TOPICS,
     USAGE_AFTER_POP,
@@ -57,6 +57,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         attempt_id: header.attempt_id,
         subscribed_topics: command.ext.get(SUBSCRIBED_TOPICS).map(str::to_owned),
         named: command.ext.get(NAMED_BY_CLIENT) == Some("true"),
+        is_unrenewed: command.ext.get(UNRENEWED) == Some("true"),
         client_leases: number(command.ext.get(CLIENT_LEASES)),
         client_slots: number(command.ext.get(CLIENT_SLOTS)),
         slot_epoch: number(command.ext.get(SLOT_EPOCH)),
@@ -161,6 +162,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         attempt_id: None,
         subscribed_topics: None,
         named: false,
+is_unrenewed: false,
         client_leases: None,
         client_slots: None,
         slot_epoch: None,

@@ -37,7 +37,7 @@ pub use ext::{ExtFields, MAX_EXT_FIELDS};
 pub use frame::{DEFAULT_MAX_FRAME, FrameError, decode, encode, encode_head};
 pub use header::{Header, HeaderError};
 pub use headers::*;
-pub use holder::{HELD_MAX, HOLDER_DIED_WITH, HOLDER_WORKS_ON, NAMED_BY_CLIENT};
+pub use holder::{HELD_MAX, HOLDER_DIED_WITH, HOLDER_WORKS_ON, NAMED_BY_CLIENT, UNRENEWED};
 pub use language::Language;
 pub use queue_table::MessageQueue;
 pub use requests::Treatment;

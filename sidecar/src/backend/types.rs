@@ -131,8 +131,10 @@ pub struct PopRequest {
     pub max_messages: i32,
     /// The invisible duration.
     pub invisible_ms: i64,
-    /// The client chose the invisible duration, so its silence must not end the lease.
+    /// The client chose the invisible duration, so its end must not end the lease.
     pub named: bool,
+    /// This sidecar chose the duration and does not renew, so its end must not end the lease.
+    pub is_unrenewed: bool,
     /// The longest time the broker may wait for a message; 0 returns at once.
     pub poll_ms: i64,
     /// The subscription's filter.

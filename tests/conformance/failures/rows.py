@@ -149,7 +149,7 @@ def sidecar_killed(folder, kind, mode):
     """The client comes back through a second sidecar and acknowledges there with the handles of the first.
 
     On: leases of 10 s, renewed after 5 s for a minute; the sidecar dies at 20 s, the acks come at 55 s. Off: a consume timeout of
-    a minute; the acks come 8 s before its end. Both are later than clientGoneAfter, so the second sidecar must have vouched.
+    a minute; the acks come 8 s before its end. The second sidecar must have adopted the renewed leases.
     """
     with House(folder, sidecar=switch(mode, 10, 5)) as house:
         a, b = house.sidecar("a"), house.sidecar("b")
@@ -201,7 +201,7 @@ def both_killed(folder, kind, mode, gone_after_ms, group, lease_s=60):
         return held, held.all_back(since, 90), since, vouched
 
 
-@row("both killed", kinds=("python",), seconds=20, soak=("java",))
+@row("both killed", kinds=("python",), seconds=20, modes=(ON,), soak=("java",))
 def both_killed_watched(folder, kind, mode):
     """clientGoneAfter 5 s: all is back within that, and the second between the looks of the broker."""
     held, seen, since, vouched = both_killed(folder, kind, mode, 5000, {})
@@ -212,11 +212,11 @@ def both_killed_watched(folder, kind, mode):
     return seen
 
 
-@row("both killed, liveness off", seconds=75)
+@row("both killed, liveness or renewal off", seconds=75)
 def both_killed_unwatched(folder, kind, mode):
-    """clientGoneAfter 0: the lease runs to its end, of 12 s (on) or a minute (off), neither shorter nor longer."""
+    """The lease runs to its end, neither shorter nor longer: 12 s with clientGoneAfter 0 (on), a minute despite one of 5 s (off)."""
     lease_s = 12 if mode == ON else 60
-    held, seen, since, _ = both_killed(folder, kind, mode, 0, {"consume_timeout_min": 1}, lease_s=12)
+    held, seen, since, _ = both_killed(folder, kind, mode, 0 if mode == ON else 5000, {"consume_timeout_min": 1}, lease_s=12)
     earliest, latest = held.first_s + lease_s - since, held.last_s + lease_s - since + late_s()
     expect(earliest <= seen.back[0] and seen.back[1] <= latest,
            f"came after {seen.back[0]:.1f} to {seen.back[1]:.1f} s, not {earliest:.1f} to {latest:.1f} s")
@@ -279,7 +279,7 @@ def broker_restarted(folder, kind, mode):
         return Seen(note=f"down for 2 s at 5 s, {renewed:.0f} renewals, acks at 30 s, done in {took:.1f} s")
 
 
-@row("broker, sidecar and client killed, broker restarted", seconds=30)
+@row("broker, sidecar and client killed, broker restarted", seconds=30, modes=(ON,))
 def everything_killed(folder, kind, mode):
     """A restart grants everyone a full clientGoneAfter, here 5 s, and then what is held comes back."""
     with House(folder, broker={"clientGoneAfter": 5000}, sidecar=switch(mode)) as house:

@@ -19,6 +19,14 @@ use waybill_store::{Admit, Commit};
 /// A lease that ends within this time may expire before the next check of lost clients.
 const EXPIRING_MS: i64 = 2_000;
 
+/// Records the death of a holder with so many `leases`, and keeps the deadline.
+///
+/// The lease would otherwise expire as an ordinary failure, and a poison message would use up the
+/// attempts of its whole batch. A client that comes back can still acknowledge and extend.
+fn death_at_deadline(delivery: DeliveryRef, lease: &Lease, leases: u32, now_ms: i64) -> LeaseChange {
+    LeaseChange::new(delivery, lease.deadline_ms() - now_ms, LeaseEvent::HolderDeath { leases })
+}
+
 impl Settler {
     /// Releases the leases of those of these workers that have not returned. Returns their number.
     ///
@@ -35,7 +43,7 @@ impl Settler {
         let (leases, commits) = self.release_leases_of(&expired)?;
         join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         expired.retain(|worker| self.state.workers.lock().forget(worker));
-        let is_lost = |worker: &ExpiredWorker| worker.expiry == Expiry::Disconnected;
+        let is_lost = |worker: &ExpiredWorker| worker.expiry.is_disconnection();
         let lost = expired.iter().filter(|worker| is_lost(worker)).count();
         // Another silent client may only be busy, but a session's stream goes on during its jobs.
         let absent = expired.iter().filter(|worker| is_lost(worker) || is_session(&worker.id));
@@ -74,44 +82,46 @@ impl Settler {
         self.state.store.admit(Admit::State)?;
         // This is asked under each ledger's lock. A poll counts as a sign of life before it takes
         // that lock, so a worker that returns meanwhile never loses a lease that it then gets.
-        let is_over = |lease: &Lease| {
-            holders.get(&lease.holder).is_some_and(|worker| {
-                let is_kept = worker.expiry == Expiry::Silent && lease.client_chose_duration;
-                !is_kept && workers.lock().is_expired(worker)
-            })
+        let expiry_of = |lease: &Lease| {
+            let worker = holders.get(&lease.holder)?;
+            if workers.lock().is_expired(worker) { Some(worker.expiry) } else { None }
         };
+        let is_over = |lease: &Lease| expiry_of(lease).is_some_and(|expiry| expiry.releases(lease));
         let left = holders.iter().filter(|(_, worker)| workers.lock().has_left(&worker.id));
         let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
-        let mut leased = self.count_by_holder(&group_topics, is_over);
+        let has_died = |lease: &Lease| {
+            let is_dead = |expiry: Expiry| expiry == Expiry::Ended || expiry.releases(lease);
+            !left.contains(&lease.holder) && expiry_of(lease).is_some_and(is_dead)
+        };
+        let mut leased = self.count_by_holder(&group_topics, has_died);
         leased.extend(self.state.suspects.last_loads.lock().iter());
+        let load_of = |lease: &Lease| leased.get(&lease.holder).copied().unwrap_or(1);
         let mut released = 0;
         let mut commits = Vec::new();
         for group_topic in group_topics {
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let now = self.state.now();
             let died_with = |lease: &Lease| {
-                let has_died = !left.contains(&lease.holder) && is_over(lease);
-                has_died.then(|| leased.get(&lease.holder).copied().unwrap_or(1))
+                if has_died(lease) && is_over(lease) { Some(load_of(lease)) } else { None }
             };
-            let mut releases = ledger.releases_of_lost_holders(now, died_with, 0);
-            if !left.is_empty() {
-                for (delivery, lease) in ledger.expiring(now, i64::MAX) {
-                    if left.contains(&lease.holder) && is_over(lease) {
-                        releases.push(LeaseChange::new(delivery, 0, LeaseEvent::Stop));
-                    }
+            let mut changes = ledger.releases_of_lost_holders(now, died_with, 0);
+            released += changes.len();
+            for (delivery, lease) in ledger.expiring(now, i64::MAX) {
+                if left.contains(&lease.holder) && is_over(lease) {
+                    changes.push(LeaseChange::new(delivery, 0, LeaseEvent::Stop));
+                    released += 1;
+                } else if lease.client_chose_duration && has_died(lease) {
+                    changes.push(death_at_deadline(delivery, lease, load_of(lease), now));
                 }
             }
-            released += releases.len();
-            commits.extend(self.release(&group_topic, ledger, now, &releases));
+            commits.extend(self.release(&group_topic, ledger, now, &changes));
         }
         Ok((released as u64, commits))
     }
 
     /// Records a death on the expiring leases of disconnected clients, keeping their deadlines.
     ///
-    /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
-    /// poison message would use up the attempts of its whole batch. A client that comes back can
-    /// still acknowledge and extend.
+    /// These leases are shorter than `clientGoneAfter`, so they end before their clients expire.
     pub(super) fn record_likely_deaths(&self, disconnected: &[Arc<str>]) {
         self.state.suspects.siblings.forget_old_deaths(self.state.now());
         let holders = self.state.holders.numbers(disconnected);
@@ -141,11 +151,7 @@ impl Settler {
             let deaths: Vec<_> = ledger
                 .expiring(now, now + EXPIRING_MS)
                 .filter_map(|(delivery, lease)| {
-                    let death = LeaseEvent::HolderDeath { leases: *loads.get(&lease.holder)? };
-                    Some(LeaseChange {
-                        client_chose_duration: Some(lease.client_chose_duration),
-                        ..LeaseChange::new(delivery, lease.deadline_ms() - now, death)
-                    })
+                    Some(death_at_deadline(delivery, lease, *loads.get(&lease.holder)?, now))
                 })
                 .collect();
             // No need to wait: if the write fails, the leases simply expire.

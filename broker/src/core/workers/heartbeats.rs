@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::kind::{OVERDUE_MS, RESUME_MS, SWEEP_MS};
+use crate::core::ledger::Lease;
 use crate::limits;
 
 /// A sidecar reports one thing at a time, so the news of a return needs a round trip to follow.
@@ -56,10 +57,30 @@ impl Testimony {
 /// The way in which a worker expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core) enum Expiry {
-    /// The far side has closed or broken a connection that leads to the worker.
-    Disconnected,
-    /// The worker may just be busy or suspended, so it keeps the leases whose duration it chose.
+    /// No sidecar speaks for the worker.
+    Unheard,
+    /// Its sidecar's connection was closed or broken, which the worker may have survived.
+    Severed,
+    /// Its sidecar has given up waiting for its calls. It may just be busy or suspended.
     Silent,
+    /// Its sidecar has seen it die or shut down.
+    Ended,
+}
+
+impl Expiry {
+    /// Returns whether the far side has closed or broken a connection that leads to the worker.
+    pub(in crate::core) fn is_disconnection(self) -> bool {
+        matches!(self, Self::Severed | Self::Ended)
+    }
+
+    /// Returns whether one of the worker's leases ends before its deadline.
+    ///
+    /// A duration that the client chose may be a retry delay, or its handle may have been passed
+    /// on. Renewal is turned off so that a job outlasts its sidecar, however long that is away.
+    pub(in crate::core) fn releases(self, lease: &Lease) -> bool {
+        let is_reported = matches!(self, Self::Silent | Self::Ended);
+        !lease.client_chose_duration && (is_reported || !lease.is_unrenewed)
+    }
 }
 
 /// The broker's conclusion about a worker, if it hears nothing more.
@@ -71,7 +92,7 @@ pub(super) struct Verdict {
 
 impl Verdict {
     pub(super) fn is_connected(self) -> bool {
-        self.expiry != Expiry::Disconnected
+        !self.expiry.is_disconnection()
     }
 }
 
@@ -213,16 +234,18 @@ impl Heartbeats {
     /// Judges the worker by the last change, unless a sign of life contradicts it.
     pub(super) fn verdict(&self, gone_after_ms: i64) -> Verdict {
         let mut expires_ms = self.profile.last_ms.saturating_add(gone_after_ms);
-        let mut expiry = Expiry::Silent;
+        let mut expiry = Expiry::Unheard;
         if let Some(last) = self.decisive_change(gone_after_ms) {
             // A sidecar that loses a worker releases the leases that it tracks. The other leases of
             // a worker that has moved must not outlast them.
             if self.has_moved && !last.vouches() {
                 expires_ms = expires_ms.min(last.changed_ms.saturating_add(RETURN_MS));
             }
-            if last.presence != Presence::Silent {
-                expiry = Expiry::Disconnected;
-            }
+            expiry = match last.presence {
+                Presence::Alive | Presence::Severed => Expiry::Severed,
+                Presence::Silent => Expiry::Silent,
+                Presence::Lost | Presence::Left => Expiry::Ended,
+            };
         }
         Verdict { expires_ms: expires_ms.max(self.awaited_until_ms), expiry }
     }

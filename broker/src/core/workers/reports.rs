@@ -140,7 +140,7 @@ impl Workers {
     ) -> bool {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
         if presence == Presence::Lost && self.heartbeats(id).is_none() {
-            // The worker may have expired as silent and kept some leases.
+            // The worker may have expired before, and kept some leases.
             self.watch(oldest_ms, id, true);
         }
         let Some(worker) = self.entries.get_mut(id) else { return false };

@@ -194,16 +194,17 @@ fn only_the_end_of_a_connection_disconnects_a_worker() {
         expired.map(|worker| (worker.id.to_string(), worker.expiry)).collect()
     };
     workers.swept(GONE - 1);
-    let mut expected = BTreeMap::from([("cut".to_owned(), Expiry::Disconnected)]);
-    let silent = ["busy", "moved", "of-second", "reconnects"];
-    expected.extend(silent.map(|id| (id.to_owned(), Expiry::Silent)));
+    let reported = [("cut", Expiry::Ended), ("busy", Expiry::Silent)];
+    let mut expected = BTreeMap::from(reported.map(|(id, expiry)| (id.to_owned(), expiry)));
+    let unheard = ["moved", "of-second", "reconnects"];
+    expected.extend(unheard.map(|id| (id.to_owned(), Expiry::Unheard)));
     assert_eq!(expiries(&mut workers), expected);
     assert_eq!(expiries(&mut workers), expected, "a release that fails is repeated");
     for worker in workers.sweep(GONE).expired {
         workers.forget(&worker);
     }
     assert!(!workers.hear(GONE, 1, "busy", Lost), "a connection breaks in the end");
-    assert_eq!(expiries(&mut workers), [("busy".to_owned(), Expiry::Disconnected)].into());
+    assert_eq!(expiries(&mut workers), [("busy".to_owned(), Expiry::Ended)].into());
 }
 
 #[test]

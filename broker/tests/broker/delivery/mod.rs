@@ -2,6 +2,7 @@
 
 mod buffer_time;
 mod departures;
+mod durations;
 mod failing_workers;
 mod fairness;
 mod false_deaths;

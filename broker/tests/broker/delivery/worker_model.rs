@@ -11,13 +11,15 @@ use waybill_protocol::job::{JobName, JobState, JobStatus, status_request};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, ChangedBy, Command, ConfirmedDeliveries,
-    HOLDER_DIED_WITH, Handover, NAMED_BY_CLIENT, PopMessageRequestHeader,
+    HOLDER_DIED_WITH, Handover, NAMED_BY_CLIENT, PopMessageRequestHeader, UNRENEWED,
 };
 
 use super::outages::restart;
 use crate::support::{Got, Rig};
 
 const LEASE_S: i64 = 60;
+/// Longer than any sequence.
+const CONSUME_TIMEOUT_S: i64 = 900;
 const GONE_AFTER_S: i64 = 30;
 /// A sidecar sends two heartbeats in this time, and adopts a lease with either.
 const ADOPTION_S: i64 = 20;
@@ -29,6 +31,8 @@ enum Kind {
     Session,
     Work,
     Grpc,
+    /// A gRPC push consumer with renewal off.
+    Unrenewed,
     Polling,
 }
 
@@ -91,7 +95,11 @@ impl Promise {
 
     /// The time for which a worker keeps its job without any sign of life.
     fn patience_s(&self) -> i64 {
-        if self.kind == Kind::Polling { LEASE_S } else { GONE_AFTER_S }
+        match self.kind {
+            Kind::Polling => LEASE_S,
+            Kind::Unrenewed => CONSUME_TIMEOUT_S,
+            Kind::Session | Kind::Work | Kind::Grpc => GONE_AFTER_S,
+        }
     }
 
     fn allows(&self, event: Event) -> bool {
@@ -104,6 +112,8 @@ impl Promise {
             {
                 self.kept_s > 0
             }
+            // A job that goes back has the time that was left, which this model does not track.
+            Event::Heartbeat(_) | Event::Receive if self.kind == Kind::Unrenewed => !self.is_lost,
             // Between the two times, the worker might get its own job as a new delivery.
             Event::Receive => self.kept_s > 0 || self.freed_s == 0,
             _ => true,
@@ -113,6 +123,7 @@ impl Promise {
     fn apply(&mut self, event: Event) {
         match event {
             Event::Heartbeat(sidecar) => {
+                // Nothing extends an unrenewed lease, so it is only known to outlast the sequence.
                 self.kept_s = self.patience_s();
                 self.freed_s = self.patience_s();
                 self.vouched_s[sidecar] = GONE_AFTER_S;
@@ -138,9 +149,7 @@ impl Promise {
                 self.is_lost = false;
                 self.is_awaited = false;
             }
-            // Even a lease whose length the worker chose then ends with its heartbeats.
-            Event::Break => self.kept_s = self.kept_s.min(self.vouched_s[0].max(self.vouched_s[1])),
-            Event::Neighbour => {}
+            Event::Break | Event::Neighbour => {}
             Event::Seconds(seconds) => {
                 let [first_s, second_s] = &mut self.vouched_s;
                 for left_s in [&mut self.kept_s, &mut self.freed_s, first_s, second_s] {
@@ -203,7 +212,9 @@ impl Player {
             topic: player.name.clone(),
             deliveries: vec![(0, 0, job.handle.pop_time)],
         };
-        player.rig.ok(Command::request(own::CONFIRM_DELIVERIES).with_json(&body)).await;
+        if kind != Kind::Unrenewed {
+            player.rig.ok(Command::request(own::CONFIRM_DELIVERIES).with_json(&body)).await;
+        }
         player.job = Some(job);
         player.report(0, json!({ "alive": [player.worker(), player.neighbour()] })).await;
         player
@@ -213,7 +224,7 @@ impl Player {
         let suffix = match self.kind {
             Kind::Session => "1@session",
             Kind::Work => "waybill-work@1",
-            Kind::Grpc => "1@0",
+            Kind::Grpc | Kind::Unrenewed => "1@0",
             Kind::Polling => "http",
         };
         format!("{}@{suffix}", self.name)
@@ -231,13 +242,16 @@ impl Player {
     }
 
     async fn receive(&self, client: &str) -> Option<Got> {
+        let is_unrenewed = self.kind == Kind::Unrenewed;
+        let lease_s = if is_unrenewed { CONSUME_TIMEOUT_S } else { LEASE_S };
         let header = PopMessageRequestHeader {
             client_id: Some(client.to_owned()),
-            ..self.rig.pop_command(&self.name, &self.name, 1, LEASE_S * 1_000)
+            ..self.rig.pop_command(&self.name, &self.name, 1, lease_s * 1_000)
         };
         let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);
         pop.ext.set_number(UPTIME_MS, 0);
         pop.ext.set(NAMED_BY_CLIENT, (self.kind == Kind::Polling).to_string());
+        pop.ext.set(UNRENEWED, is_unrenewed.to_string());
         let answer = self.rig.call(pop).await;
         if answer.code == response::POLLING_TIMEOUT { None } else { self.rig.got(&answer).pop() }
     }
@@ -270,7 +284,9 @@ impl Player {
                 self.report(sidecar, json!({ "alive": [worker] })).await;
                 let is_polling = self.kind == Kind::Polling;
                 let by = if is_polling { ChangedBy::Extension } else { ChangedBy::Renewal };
-                self.rig.call(self.change(by, LEASE_S)).await;
+                if self.kind != Kind::Unrenewed {
+                    self.rig.call(self.change(by, LEASE_S)).await;
+                }
             }
             Event::Loss(sidecar) => {
                 let body = json!({ "gone": [&worker], "reachedMs": { &worker: 0 } });
@@ -344,7 +360,7 @@ async fn walk(kind: Kind, depth: usize) {
     assert!(found.is_empty(), "{} of {}:\n{}", found.len(), sequences.len(), found.join("\n"));
 }
 
-const KINDS: [Kind; 4] = [Kind::Session, Kind::Work, Kind::Grpc, Kind::Polling];
+const KINDS: [Kind; 5] = [Kind::Session, Kind::Work, Kind::Grpc, Kind::Unrenewed, Kind::Polling];
 
 #[tokio::test]
 async fn every_sequence_of_two_events_keeps_the_promises() {

@@ -23,7 +23,7 @@ fn lease() -> impl Strategy<Value = LeaseRecord> {
             prop_oneof![Just(0), any::<u8>()],
             prop_oneof![Just(0), any::<u32>()],
         ),
-        (prop_oneof![Just(0), count()], any::<(bool, bool)>()),
+        (prop_oneof![Just(0), count()], any::<(bool, bool, bool)>()),
     )
         .prop_map(
             |(
@@ -55,6 +55,7 @@ fn lease() -> impl Strategy<Value = LeaseRecord> {
                     deaths: further.0,
                     lethal: further.1.0,
                     client_chose_duration: further.1.1,
+                    is_unrenewed: further.1.2,
                 }
             },
         )
@@ -83,6 +84,7 @@ const COMMON: LeaseRecord = LeaseRecord {
     deaths: 0,
     lethal: false,
     client_chose_duration: false,
+is_unrenewed: false,
 };
 
 proptest! {
@@ -153,6 +155,7 @@ fn a_lease_has_this_form() {
         deaths: 0,
         lethal: false,
         client_chose_duration: false,
+is_unrenewed: false,
     };
     assert_eq!(
         value_of(&lease),
@@ -191,6 +194,7 @@ fn a_lease_with_further_fields_has_this_form() {
         (LeaseRecord { client_chose_duration: true, ..COMMON }, 1, &[][..]),
         (LeaseRecord { deaths: 300, ..COMMON }, 2, &[0xac, 0x02]),
         (LeaseRecord { lethal: true, ..COMMON }, 4, &[]),
+        (LeaseRecord { is_unrenewed: true, ..COMMON }, 8, &[]),
         (LeaseRecord { deaths: 1, lethal: true, client_chose_duration: true, ..COMMON }, 7, &[1]),
     ] {
         let value = value_of(&lease);
@@ -200,7 +204,7 @@ fn a_lease_with_further_fields_has_this_form() {
     let row =
         |further: u8, end: &[u8]| read_lease(&key, &[&[0x20, further], &plain[1..], end].concat());
     assert_eq!(row(0, &[]), Err(RowError::Version(0)), "such a row must use version 1");
-    assert_eq!(row(8, &[]), Err(RowError::Version(8)));
+    assert_eq!(row(16, &[]), Err(RowError::Version(16)));
     assert_eq!(row(2, &[0]), Err(RowError::Value), "a death count of zero is never stored");
 }
 

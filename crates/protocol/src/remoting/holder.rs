@@ -4,9 +4,14 @@
 
 /// Ext field of POP_MESSAGE and CHANGE_MESSAGE_INVISIBLETIME: the origin of the invisible duration.
 ///
-/// It is `true` if the client chose the duration, and `false` if the sidecar chose it and renews
-/// the lease. A duration that the client chose is not cut short just because the client is silent.
+/// It is `true` if the client chose the duration, and `false` if the sidecar did. A duration that
+/// the client chose is not cut short, whatever becomes of the client.
 pub const NAMED_BY_CLIENT: &str = "namedByClient";
+
+/// Ext field of POP_MESSAGE: `true` if the sidecar chose the duration and does not renew the lease.
+///
+/// Such a lease needs no heartbeats. It ends early only if a sidecar reports its client as gone.
+pub const UNRENEWED: &str = "unrenewed";
 
 /// Ext field of a CHANGE_MESSAGE_INVISIBLETIME that releases a message because its holder died.
 ///

@@ -14,7 +14,7 @@ use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::{ON_LOOPBACK, split_http};
 use waybill_protocol::internal::watchers::WATCHER;
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
+    CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, UNRENEWED, PopMessageRequestHeader, SLOT_EPOCH,
     SUBSCRIBED_TOPICS,
     codes::{own, request, response},
 };
@@ -214,6 +214,9 @@ impl MessageService {
         }
         if request.named {
             command.ext.set(NAMED_BY_CLIENT, "true");
+        }
+        if request.is_unrenewed {
+            command.ext.set(UNRENEWED, "true");
         }
         if split_http(&request.client_id).is_some_and(|(name, _)| HOST.as_deref() == Some(name)) {
             command.ext.set(ON_LOOPBACK, "true");

@@ -74,8 +74,8 @@ pub struct Receive {
     pub wait_ms: i64,
     /// The party that chooses the invisible duration.
     pub lease: LeaseSource,
-    /// The leases last to their deadline even if the consumer falls silent.
-    pub outlasts_silence: bool,
+    /// The application chose the duration, so the leases last to their deadline even if it ends.
+    pub outlasts_consumer: bool,
     /// The result of [`rules::filter`].
     pub filter: Filter,
     /// The broker to ask first.
@@ -108,7 +108,7 @@ impl Receive {
             allows_large_batch: false,
             wait_ms: 0,
             lease,
-            outlasts_silence: matches!(lease, LeaseSource::Client(_)),
+            outlasts_consumer: matches!(lease, LeaseSource::Client(_)),
             filter: rules::take_all(),
             broker: None,
             anywhere: true,
@@ -205,7 +205,8 @@ impl Messaging {
             broker_name: receive.broker,
             max_messages: if singly { 1 } else { receive.max_messages.clamp(1, batch_max) },
             invisible_ms: terms.lease.invisible_ms,
-            named: receive.outlasts_silence,
+            named: receive.outlasts_consumer,
+            is_unrenewed: !receive.outlasts_consumer && terms.lease.unrenewed_ms().is_some(),
             poll_ms,
             filter: receive.filter,
             reader: reader.map(|reader| reader.encode().into()),

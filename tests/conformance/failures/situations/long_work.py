@@ -80,17 +80,20 @@ def silent_for_minutes(folder: Path, kind: str, mode: str) -> Seen:
         return freeze(house, kind, 165)
 
 
-@row("a killed simple consumer loses its lease", seconds=20, modes=(BOTH,), soak=("node", "rust"))
+@row("a killed simple consumer keeps its lease", seconds=20, modes=(BOTH,), soak=("node", "rust"))
 def killed(folder: Path, kind: str, mode: str) -> Seen:
-    with House(folder, {"clientGoneAfter": 5000}) as house:
+    lease_s = 12
+    with House(folder, {"clientGoneAfter": 3000}) as house:
         scene = Scene(house, "python")
         scene.send("job")
         holder = house.client(kind, scene.sidecar.endpoint)
         scene.start_simple(holder)
-        scene.receive(1, 600, holder)
-        since = holder.kill()
+        since = time.time()
+        scene.receive(1, lease_s, holder)
+        holder.kill()
         scene.start_push()
         after = scene.wait_for_runs(1)[0]["at"] - since
+        expect(after >= lease_s, f"it came again after {after:.1f} s")
         return Seen((after, after))
 
 

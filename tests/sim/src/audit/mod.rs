@@ -106,6 +106,8 @@ struct BrokerLiveness {
     vouchers: BTreeMap<String, BTreeMap<String, i64>>,
     /// For each client, the true time until which a connection towards it was known to be closed.
     cut_off: BTreeMap<String, i64>,
+    /// The clients that a sidecar has reported as gone.
+    reported: BTreeSet<String>,
 }
 
 impl BrokerLiveness {
@@ -136,6 +138,7 @@ impl BrokerLiveness {
     ) {
         let vouchers = self.vouchers.entry(client.to_owned()).or_default();
         vouchers.remove(sidecar);
+        self.reported.insert(client.to_owned());
         if !vouchers.values().any(|vouched| vouched + gone_after > clock) {
             self.cut_off.insert(client.to_owned(), i64::MAX);
             self.silences.push((client.to_owned(), now + SWEPT_WITHIN_MS));

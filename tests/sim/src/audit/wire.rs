@@ -247,12 +247,21 @@ impl Audit {
             };
             let liveness = self.brokers.get(&asked.broker);
             let gone_after = self.gone_after_ms;
-            // A lease may end early once no sidecar has vouched for its holder for long enough.
+            let is_chosen = group == GROUPS[1];
+            let is_unrenewed = group == GROUPS[0]
+                && self.plan.lease_ms != CONSUME_TIMEOUT_MS
+                && last.is_some_and(|last| last.popped_for == CONSUME_TIMEOUT_MS);
+            // A renewed lease may end early once no sidecar has vouched for its holder for long
+            // enough, and one with renewal off only after a sidecar has reported its holder.
             let excuse = |holder: &str, since: i64| {
                 if is_on_credit {
                     return since;
                 }
-                liveness.map_or(i64::MAX, |liveness| liveness.returned(holder, since, gone_after))
+                let Some(liveness) = liveness else { return i64::MAX };
+                if is_chosen || (is_unrenewed && !liveness.reported.contains(holder)) {
+                    return i64::MAX;
+                }
+                liveness.returned(holder, since, gone_after)
             };
             let history = self.histories.entry((location.clone(), group.to_owned())).or_default();
             for wrong in history.delivered(asked.step, step, &new, excuse) {

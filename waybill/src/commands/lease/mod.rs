@@ -41,7 +41,7 @@ WHY shows what set the current deadline:
 CHANGES counts all changes, RENEWALS only those made by a sidecar's renewal. ENDS IN shows `over`
 for an expired lease whose message has not been redelivered yet. HEARD is the time since a
 sidecar's heartbeat last listed the client, or - if the broker expects no heartbeat. Once that
-time exceeds clientGoneAfter, the broker releases the client's leases.
+time exceeds clientGoneAfter, the broker releases the client's renewed leases.
 
 The second table shows each group's settings for new leases. Where a group has none, the
 sidecar's configuration applies (see its /config).")]

@@ -61,6 +61,7 @@ impl Lease {
             attempt_id_hash: terms.attempt,
             stops: before.stops.saturating_add(u8::from(has_stopped)),
             client_chose_duration: terms.client_chose_duration,
+            is_unrenewed: terms.is_unrenewed,
             ..before.0
         })
     }

@@ -46,6 +46,8 @@ pub struct LeaseTerms {
     pub attempt: u32,
     /// Whether the client chose `invisible_ms` itself.
     pub client_chose_duration: bool,
+    /// Whether a sidecar chose `invisible_ms`, and does not renew the lease.
+    pub is_unrenewed: bool,
     /// Whether the message goes to another broker instead of a consumer.
     pub is_transfer: bool,
     /// Whether the lease begins as [`LeaseEvent::Confirm`] would leave it, which saves a row.
@@ -152,7 +154,7 @@ impl Lease {
         self.changed_by == ChangedBy::Renewal
     }
 
-    /// Returns whether a sidecar has chosen the lease's duration, and renews it.
+    /// Returns whether a sidecar has chosen the lease's duration, and extends it as needed.
     pub(in crate::core) fn is_managed(&self) -> bool {
         let is_as_delivered = self.holder != 0 && self.changes == 0;
         let is_extended_for_buffer = self.renewals > 0 && self.changed_by == ChangedBy::Unknown;

@@ -51,6 +51,8 @@ pub struct Pop {
     pub subscribed_topics: Option<String>,
     /// Whether the client chose the invisible duration itself.
     pub named: bool,
+    /// Whether a sidecar chose the invisible duration, and does not renew the leases.
+    pub is_unrenewed: bool,
     /// The client's leases on all brokers, if its group has slots. The fewest are served first.
     pub client_leases: Option<usize>,
     /// The client's slots, if its sidecar reports them.
@@ -83,6 +85,7 @@ impl Pop {
             holder: 0,
             attempt: attempt_hash(self.attempt_id.as_deref()),
             client_chose_duration: self.named,
+            is_unrenewed: self.is_unrenewed,
             is_transfer: false,
             is_confirmed: self.confirms,
         }

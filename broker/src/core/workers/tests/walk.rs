@@ -280,9 +280,13 @@ impl World {
     fn release(&mut self, worker: &ExpiredWorker) {
         self.check(self.is_given_up || self.silent_ms >= GONE, "silence gets clientGoneAfter");
         self.check(!self.sidecars.iter().any(Sidecar::vouches), "one sidecar keeps a worker");
-        let is_silent = worker.expiry == Expiry::Silent;
+        let is_silent = !worker.expiry.is_disconnection();
         self.check(is_silent || self.has_any_connection_ended, "silence is no disconnection");
-        if self.case.is_renewed || !is_silent {
+        if let Some(lease) = self.lease {
+            let is_released = worker.expiry.releases(&lease);
+            self.check(is_released == self.case.is_renewed, "only a chosen duration stands");
+        }
+        if self.case.is_renewed {
             self.lease = None;
         }
         assert!(self.workers.forget(worker));

@@ -283,9 +283,9 @@ keys! {
     /// Time without a heartbeat after which a client is forgotten.
     channel_expired_timeout: u64 =
         "channelExpiredTimeout", 120_000, Number(SECOND, DAY), "ms", Restart;
-    /// The broker releases a client's leases when no sidecar has vouched for it for this long. A
-    /// client that is merely silent keeps the leases whose duration it chose itself. Clients
-    /// without a Waybill sidecar keep all their leases. 0: never.
+    /// The broker releases a client's renewed leases when no sidecar has vouched for it for this
+    /// long. Leases with renewal off, leases whose duration the client chose, and those of clients
+    /// without a Waybill sidecar last until their deadlines. 0: never.
     client_gone_after: u64 = "clientGoneAfter", 30_000, ZeroOr(3 * SECOND, DAY), "ms", Restart;
 
     /// Maximum lateness of a delayed message, which is never early. Due messages move to their

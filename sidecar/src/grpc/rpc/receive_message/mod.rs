@@ -95,7 +95,7 @@ async fn read(
         allows_large_batch: false,
         wait_ms,
         lease,
-        outlasts_silence: !request.auto_renew && kind != ClientType::PushConsumer,
+        outlasts_consumer: !request.auto_renew && kind != ClientType::PushConsumer,
         filter,
         broker,
         anywhere,
