@@ -168,6 +168,11 @@ spec:
                   x-kubernetes-validations:
                     - message: this name belongs to the system
                       rule: "!self.startsWith('CID_RMQ_SYS_')"
+                imported:
+                  description: >-
+                    Marks the group as imported from Apache RocketMQ, so that it serves gRPC clients
+                    of any namespace. The mark stays.
+                  type: boolean
                 jobQueue:
                   description: >-
                     Whether the group is part of a job queue. A JobQueue sets this on the group that

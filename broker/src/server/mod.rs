@@ -226,6 +226,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
 
         GET_ROUTEINFO_BY_TOPIC => route::route(broker, command).await,
         GET_BROKER_CLUSTER_INFO => Ok(route::cluster_info(broker)),
+        RESOLVE_NAME => route::resolve_name(broker, command),
         DESCRIBE_CLUSTER => Ok(route::cluster_outline(broker)),
         WIPE_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, false),
         ADD_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, true),

@@ -244,3 +244,8 @@ fn broker_data(broker: &Broker) -> BrokerData {
         ..BrokerData::default()
     }
 }
+
+/// RESOLVE_NAME.
+pub(super) fn resolve_name(broker: &Broker, command: &Command) -> HandlerResult {
+    Ok(ok_json(&broker.core().state.resolve_name(&command.json()?)))
+}

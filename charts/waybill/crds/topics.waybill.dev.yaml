@@ -113,6 +113,11 @@ spec:
                     - Delete
                     - DeleteIfEmpty
                   type: string
+                imported:
+                  description: >-
+                    Marks the topic as imported from Apache RocketMQ, so that it serves gRPC clients
+                    of any namespace. The mark stays.
+                  type: boolean
                 jobQueue:
                   description: >-
                     Whether the topic is part of a job queue. A JobQueue sets this on the topic that

@@ -2,6 +2,7 @@
 
 use waybill_admin::{offsets, topics};
 use waybill_protocol::deduplication;
+use waybill_protocol::internal::imported::{IMPORTED, is_imported};
 use waybill_protocol::internal::job_queue::MARK;
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use waybill_protocol::lite::{EXPIRATION, expiration_minutes};
@@ -44,6 +45,8 @@ pub struct TopicSettings {
     pub max_unfinished_bytes: Option<i64>,
     /// Whether the topic is part of a job queue.
     pub is_job_queue: bool,
+    /// Whether the topic is to be marked as imported.
+    pub is_imported: bool,
 }
 
 impl TopicSettings {
@@ -70,6 +73,9 @@ impl TopicSettings {
         let mut attributes = format!("+{MESSAGE_TYPE}={}", self.message_type);
         if self.is_job_queue {
             attributes.push_str(&format!(",+{MARK}=true"));
+        }
+        if self.is_imported {
+            attributes.push_str(&format!(",+{IMPORTED}=true"));
         }
         match self.retention_hours {
             Some(hours) => attributes.push_str(&format!(",+{RESERVE_TIME}={hours}")),
@@ -158,6 +164,7 @@ impl TopicSettings {
             && config.read_queue_nums == self.read_queues
             && config.write_queue_nums == self.write_queues
             && config.perm == self.perm
+            && (!self.is_imported || is_imported(&config.attributes))
             && self.optional_attributes().iter().all(is_set)
             && expiration_minutes(&config.attributes) == self.lite_expiration_minutes
             && retention_hours(&config.attributes) == self.retention_hours

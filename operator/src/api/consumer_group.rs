@@ -125,6 +125,10 @@ pub struct ConsumerGroupSpec {
     /// Whether the group is part of a job queue. A JobQueue sets this on the group that it owns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub job_queue: bool,
+    /// Marks the group as imported from Apache RocketMQ, so that it serves gRPC clients of any
+    /// namespace. The mark stays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
     /// What happens to the group on the brokers when this resource is deleted.
     #[serde(default)]
     pub deletion_policy: GroupDeletionPolicy,

@@ -89,6 +89,10 @@ pub struct TopicSpec {
     /// Whether the topic is part of a job queue. A JobQueue sets this on the topic that it owns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub job_queue: bool,
+    /// Marks the topic as imported from Apache RocketMQ, so that it serves gRPC clients of any
+    /// namespace. The mark stays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
     /// What happens to the topic on the brokers when this resource is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::group_settings::Edits;
 use waybill_protocol::internal::job_queue::BY_CODE;
+use waybill_protocol::internal::imported::IMPORTED;
 use waybill_protocol::internal::job_queue::{MARK, PULL_WARNING};
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use waybill_protocol::remoting::{
@@ -142,6 +143,9 @@ fn attributes(spec: &ConsumerGroupSpec) -> Result<Edits, String> {
     let limits = &spec.limits;
     let bounds =
         [(MAX_JOBS.key, limits.max_unfinished), (MAX_BYTES.key, limits.max_unfinished_bytes)];
+    if spec.imported {
+        edits.0.insert(IMPORTED, Some("true".to_owned()));
+    }
     if spec.job_queue {
         edits.0.insert(MARK, Some("true".to_owned()));
         // Code may have made the queue first. From now on, only the resource changes it.

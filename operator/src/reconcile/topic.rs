@@ -75,6 +75,7 @@ impl BrokerResource for Topic {
             max_unfinished: self.spec.max_unfinished,
             max_unfinished_bytes: self.spec.max_unfinished_bytes,
             is_job_queue: self.spec.job_queue,
+            is_imported: self.spec.imported,
         })
     }
 

@@ -13,6 +13,7 @@ mod broker_features;
 mod browse;
 mod error;
 mod finished_jobs;
+mod imported;
 mod job_count;
 mod job_queues;
 mod job_sets;

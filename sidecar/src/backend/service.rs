@@ -45,6 +45,8 @@ pub(super) struct Inner {
     pub(super) groups: Cache<SubscriptionGroupConfig>,
     /// By topic: whether a group with expiry reads it, if that could be found out.
     pub(super) expiring_readers: Cache<Option<bool>>,
+    /// By name in a namespace: whether it means an imported topic or group.
+    pub(super) imported: Cache<bool>,
     pub(super) features: BrokerFeatures,
     pub(super) replaced_handles: ReplacedHandles,
     /// Receives that wait for messages on any of several brokers.
@@ -96,6 +98,7 @@ impl MessageService {
             topics: Cache::new(size(now.topic_config_cache_max_num)),
             groups: Cache::new(size(now.subscription_group_config_cache_max_num)),
             expiring_readers: Cache::new(size(now.topic_config_cache_max_num)),
+            imported: Cache::new(size(now.topic_config_cache_max_num)),
             features: BrokerFeatures::default(),
             replaced_handles: ReplacedHandles::default(),
             arrivals: AllArrivals::default(),

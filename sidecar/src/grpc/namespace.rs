@@ -3,12 +3,15 @@
 //! Clients send `resource_namespace` beside the name, while brokers use the single name
 //! `namespace%name`. Requests are rewritten on arrival and responses on the way out, so other code
 //! ignores namespaces. Names derived from a group keep their prefix first: `%DLQ%namespace%group`.
-//! Names without a namespace are unchanged.
+//! Names without a namespace are unchanged, and so are those of imported topics and groups.
 
 use waybill_protocol::{
     grpc::v2::{Message, Resource, Settings, settings::PubSub},
-    names::{in_namespace, without_namespace},
+    internal::imported::NameQuery,
+    names::{in_namespace, validate_topic, without_namespace},
 };
+
+use crate::backend::{BackendError, MessageService};
 
 /// Rewrites a resource to its broker-side name, keeping the namespace for the response.
 pub(crate) fn resolve(resource: &mut Resource) {
@@ -16,6 +19,25 @@ pub(crate) fn resolve(resource: &mut Resource) {
     if !resource.resource_namespace.is_empty() && !resource.name.trim().is_empty() {
         resource.name = in_namespace(&resource.resource_namespace, &resource.name);
     }
+}
+
+/// Takes the namespace off those resolved names that mean imported topics, or groups.
+pub(super) async fn reach_imported(
+    resources: Vec<&mut Resource>,
+    is_group: bool,
+    messages: &MessageService,
+) -> Result<(), BackendError> {
+    for resource in resources {
+        let Resource { resource_namespace: namespace, name } = shown(resource);
+        // Nothing is imported under an invalid name, and its size has no bound yet.
+        if namespace.is_empty() || validate_topic(&name).is_err() {
+            continue;
+        }
+        if messages.is_imported(NameQuery { namespace, name: name.clone(), is_group }).await? {
+            resource.name = name;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a resolved resource under its client-side name.
@@ -45,7 +67,7 @@ pub(crate) fn show_settings(settings: &mut Settings) {
 }
 
 /// Returns the topics and the consumer group in `settings`.
-pub(crate) fn names_of(settings: &mut Settings) -> Vec<&mut Resource> {
+fn names_of(settings: &mut Settings) -> Vec<&mut Resource> {
     match &mut settings.pub_sub {
         Some(PubSub::Publishing(publishing)) => publishing.topics.iter_mut().collect(),
         Some(PubSub::Subscription(subscription)) => {

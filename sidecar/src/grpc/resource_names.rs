@@ -1,12 +1,28 @@
 //! Finds the topics and groups in a request and prefixes them with their namespace.
 
 use waybill_protocol::{
-    grpc::v2::{self, Resource},
+    grpc::v2::{self, Resource, settings::PubSub},
     names::validate_namespace,
 };
 
 use crate::grpc::namespace;
-use crate::messaging::{Problem, ResourceKind};
+use crate::messaging::{Messaging, Problem, ResourceKind};
+
+/// Rewrites the names in a request to those that brokers use. `namespace` is that of the call.
+pub(super) async fn resolve(
+    request: &mut impl ResourceNames,
+    namespace: &str,
+    context: &Messaging,
+) -> Result<(), Problem> {
+    if request.add_namespaces(namespace)? {
+        // Boxed, so that the future of a usual call stays small.
+        let topics: Vec<_> = request.topics().collect();
+        Box::pin(namespace::reach_imported(topics, false, &context.messages)).await?;
+        let groups: Vec<_> = request.groups().collect();
+        Box::pin(namespace::reach_imported(groups, true, &context.messages)).await?;
+    }
+    Ok(())
+}
 
 /// A request that names topics or groups.
 pub(super) trait ResourceNames {
@@ -17,17 +33,20 @@ pub(super) trait ResourceNames {
         std::iter::empty()
     }
 
-    /// Prefixes each name with its namespace, defaulting to the call's `namespace`.
+    /// Prefixes each name with its namespace, defaulting to the call's `namespace`. Returns whether
+    /// any name has one.
     ///
     /// The default matters because the published Node client sets a namespace only on topics it
     /// sends to.
-    fn resolve(&mut self, namespace: &str) -> Result<(), Problem> {
+    fn add_namespaces(&mut self, namespace: &str) -> Result<bool, Problem> {
+        let mut has_namespace = false;
         for topic in self.topics() {
             fill_in(topic, namespace);
             validate_namespace(&topic.resource_namespace).map_err(|error| {
                 Problem::of_namespace(&topic.resource_namespace, ResourceKind::Topic, error)
             })?;
             namespace::resolve(topic);
+            has_namespace |= !topic.resource_namespace.is_empty();
         }
         for group in self.groups() {
             fill_in(group, namespace);
@@ -35,8 +54,9 @@ pub(super) trait ResourceNames {
                 Problem::of_namespace(&group.resource_namespace, ResourceKind::Group, error)
             })?;
             namespace::resolve(group);
+            has_namespace |= !group.resource_namespace.is_empty();
         }
-        Ok(())
+        Ok(has_namespace)
     }
 }
 
@@ -109,6 +129,21 @@ impl ResourceNames for v2::NotifyClientTerminationRequest {
 
 impl ResourceNames for v2::Settings {
     fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
-        namespace::names_of(self).into_iter()
+        let topics: Vec<_> = match &mut self.pub_sub {
+            Some(PubSub::Publishing(publishing)) => publishing.topics.iter_mut().collect(),
+            Some(PubSub::Subscription(subscription)) => {
+                let entries = subscription.subscriptions.iter_mut();
+                entries.filter_map(|entry| entry.topic.as_mut()).collect()
+            }
+            None => Vec::new(),
+        };
+        topics.into_iter()
+    }
+
+    fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+        match &mut self.pub_sub {
+            Some(PubSub::Subscription(subscription)) => subscription.group.as_mut().into_iter(),
+            _ => None.into_iter(),
+        }
     }
 }

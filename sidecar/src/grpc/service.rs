@@ -13,7 +13,7 @@ use waybill_protocol::grpc::v2::{self, Code, Status};
 use super::SERVICE;
 use super::metadata::GrpcCaller;
 use super::permissions::RequiredPermissions;
-use super::resource_names::ResourceNames;
+use super::resource_names::{ResourceNames, resolve};
 use super::rpc::{
     ack_message, change_invisible_duration, check_lease, end_transaction, forward_to_dlq,
     heartbeat, note_error, notify_client_termination, query_assignment, query_route,
@@ -66,7 +66,7 @@ impl MessagingService {
                 call::respond(|| async move {
                     let (caller, mut request, _memory) = self.read(call).await?;
                     let began = Instant::now();
-                    let result = match self.enter(caller, Caller::$admit, &mut request) {
+                    let result = match self.enter(caller, Caller::$admit, &mut request).await {
                         Ok((caller, _permit)) => {
                             caller.in_time($answer(&self.context, &caller, request)).await
                         }
@@ -80,8 +80,13 @@ impl MessagingService {
                 call::respond(|| async move {
                     let (caller, mut request, _memory) = self.read(call).await?;
                     let began = Instant::now();
-                    let result = match resolve(caller, &mut request) {
-                        Ok(ref caller) => $answer(&self.context, caller, request).await,
+                    let result = match caller {
+                        Ok(ref caller) => {
+                            match resolve(&mut request, &caller.namespace, &self.context).await {
+                                Ok(()) => $answer(&self.context, caller, request).await,
+                                Err(problem) => Err(problem),
+                            }
+                        }
                         Err(problem) => Err(problem),
                     };
                     self.finish($method, began, result)
@@ -188,7 +193,7 @@ impl MessagingService {
     }
 
     /// Admits a call and checks its request.
-    fn enter<Q: ResourceNames + RequiredPermissions>(
+    async fn enter<Q: ResourceNames + RequiredPermissions>(
         &self,
         caller: Authenticated,
         admit: fn(&Caller) -> Result<Charge, Problem>,
@@ -197,14 +202,18 @@ impl MessagingService {
         let caller = caller?;
         let permit = admit(&caller)?;
         self.context.record_activity(&caller)?;
-        request.resolve(&caller.namespace)?;
+        resolve(request, &caller.namespace, &self.context).await?;
         self.context.access.authorize(&caller.identity, request.required_permissions())?;
         Ok((caller, permit))
     }
 
     async fn receive(self, call: Call) -> Reply {
-        let (caller, mut request, _memory) = self.read(call).await?;
-        let caller = resolve(caller, &mut request);
+        let (mut caller, mut request, _memory) = self.read(call).await?;
+        if let Ok(known) = &caller
+            && let Err(problem) = resolve(&mut request, &known.namespace, &self.context).await
+        {
+            caller = Err(problem);
+        }
         Ok(call::framed(receive_message::answer(&self.context, caller, request).await))
     }
 
@@ -214,7 +223,8 @@ impl MessagingService {
             self.read::<v2::ChangeInvisibleDurationRequest>(call).await?;
         let began = Instant::now();
         let change = async {
-            let caller = resolve(caller, &mut request)?;
+            let caller = caller?;
+            resolve(&mut request, &caller.namespace, &self.context).await?;
             change_invisible_duration::answer(&self.context, &caller, &request).await
         };
         let result = AssertUnwindSafe(change).catch_unwind().await.unwrap_or(Err(Problem::Defect));
@@ -248,13 +258,6 @@ impl MessagingService {
         );
         Err(tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented")))
     }
-}
-
-/// Resolves the namespaces in the request of an authenticated caller.
-fn resolve(caller: Authenticated, request: &mut impl ResourceNames) -> Authenticated {
-    let caller = caller?;
-    request.resolve(&caller.namespace)?;
-    Ok(caller)
 }
 
 /// Returns the method that a call names, or "" if it is not a call to this service.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::deduplication::{self, Deduplication};
 use waybill_protocol::group_settings::Setting;
+use waybill_protocol::internal::imported::IMPORTED;
 use waybill_protocol::internal::{job_queue, unfinished};
 use waybill_protocol::lite::{EXPIRATION, EXPIRATION_MINUTES_MAX, expiration_minutes};
 use waybill_protocol::remoting::TopicConfig;
@@ -102,7 +103,7 @@ pub(in crate::core) fn check(attributes: &BTreeMap<String, String>) -> Result<()
             }
             EXPIRATION => &["-1", "1 to 43200 (minutes)"],
             MESSAGE_TYPE => &types,
-            job_queue::MARK => &["true"],
+            job_queue::MARK | IMPORTED => &["true"],
             KEEP_UNFINISHED | deduplication::UNFINISHED => &["true", "false"],
             DEFAULT_PRIORITY if topic::default_priority(attributes).is_some() => continue,
             DEFAULT_PRIORITY => &["a number from 0"],

@@ -43,6 +43,7 @@ mod health;
 pub(crate) mod holders;
 pub(crate) mod homes;
 mod implicit;
+mod imported;
 mod job_index;
 pub(crate) mod job_message;
 pub(crate) mod job_stats;

@@ -114,6 +114,11 @@ async fn row(code: i32) -> bool {
             admin::clients(&rig, code).await;
         }
         own::TAKE_TURN | own::END_TURN | own::QUERY_LOAD => admin::turns(&rig).await,
+        own::RESOLVE_NAME => {
+            let query = json!({"namespace": "staging", "name": "t", "isGroup": false});
+            let answer = rig.ok(ask.with_body(query.to_string())).await;
+            assert_eq!(body(&answer), json!({"match": "missing"}));
+        }
         own::CONFIRM_DELIVERIES => {
             crate::lost_clients::confirm(&rig, &got[..2]).await;
             crate::lost_clients::offer(&rig, "old", "client-1").await;

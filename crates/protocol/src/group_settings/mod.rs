@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 pub use self::resource::{from_spec, to_spec};
 pub use self::setting::{Absent, Form, Kind, LIST_SEPARATOR, Setting};
+use crate::internal::imported::IMPORTED;
 use crate::internal::{job_queue, unfinished};
 use crate::remoting::{OverrideError, is_fairness_key, parse_weight};
 
@@ -364,7 +365,7 @@ pub fn check(attributes: &Attributes) -> Result<(), OverrideError> {
     let bound = |key: &str| unfinished::find(key).filter(|_| job_queue::is_queue_group(attributes));
     attributes.iter().try_for_each(|(key, value)| match find(key).or_else(|| bound(key)) {
         Some(setting) => setting.check(value),
-        None if key == job_queue::MARK && value == "true" => Ok(()),
+        None if (key == job_queue::MARK || key == IMPORTED) && value == "true" => Ok(()),
         None if job_queue::is_hold(key, value) => Ok(()),
         None if key.starts_with(PREFIX) => Err(OverrideError::Unknown(key.clone())),
         None => Ok(()),

@@ -4,6 +4,7 @@ pub mod consistent_hash;
 pub mod exits;
 pub mod facets;
 pub mod function_stats;
+pub mod imported;
 pub mod inherited;
 pub mod job_queue;
 pub mod jobs;

@@ -303,6 +303,9 @@ requests! {
     POLLING_INFO:                     SuperUser,    Never,       Read,    [];
     GET_TOPIC_CONFIG:                 SuperUser,    Never,       Lenient, [];
     GET_SUBSCRIPTIONGROUP_CONFIG:     SuperUser,    Never,       Lenient, [];
+    /// Finds the topic or group that a name means in a namespace, and creates none. Body:
+    /// `NameQuery`. Response: `NameMatch`.
+    RESOLVE_NAME = 201090:            SuperUser,    Never,       Lenient, [];
     GET_BROKER_CLUSTER_INFO:          SuperUser,    Never,       Read,    [merged];
     /// Pops from the lite topics that `clientId` reads. Header and response: as POP_MESSAGE.
     ///

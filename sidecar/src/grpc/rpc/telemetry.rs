@@ -24,7 +24,7 @@ use crate::grpc::settings::{self, carry_over, merge};
 use crate::grpc::{PROTOCOL, errors};
 use crate::grpc::{
     client_kinds, metadata::GrpcCaller, permissions::RequiredPermissions as _,
-    resource_names::ResourceNames as _, validate,
+    resource_names::resolve, validate,
 };
 use crate::limits;
 use crate::messaging::{Messaging, Problem};
@@ -132,7 +132,7 @@ impl TelemetrySession {
         &self,
         mut own: Settings,
     ) -> Result<(Arc<Settings>, TelemetryCommand), Problem> {
-        own.resolve(&self.caller.namespace)?;
+        resolve(&mut own, &self.caller.namespace, &self.context).await?;
         let group = check(&own)?;
         self.context.access.authorize(&self.caller.identity, own.required_permissions())?;
         let merged = self.merged(&own, group.as_deref()).await?;

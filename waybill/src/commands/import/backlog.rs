@@ -46,6 +46,10 @@ pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Res
         let groups = source.groups().await?;
         found.groups.extend(groups.into_iter().map(|one| (one.group_name.clone(), one)));
     }
+    // At Waybill's broker, namespaces have kept the names apart.
+    if !source.is_waybill().await? {
+        found.mark_imported();
+    }
     Ok(())
 }
 

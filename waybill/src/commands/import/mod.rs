@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use waybill_admin::{groups, status, topics};
+use waybill_protocol::internal::imported::{IMPORTED, is_imported};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MessageType, changes};
 
@@ -177,19 +178,21 @@ async fn import_to_broker(
     let (topics, groups) = (broker.topics().await?, broker.groups().await?);
     let all = plan.topics.len() + plan.groups.len();
     let mut outcomes = Vec::with_capacity(all);
+    let is_waybill = broker.is_waybill().await?;
     for (wanted, remarks) in &plan.topics {
         let existing = topics.iter().find(|topic| topic.topic_name == wanted.topic_name);
-        let attributes =
+        let mut attributes =
             merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
+        attributes.retain(|key, _| is_waybill || key != IMPORTED);
         let wanted = &TopicConfig { attributes, ..wanted.clone() };
-        let current = existing.map(topic::settings);
-        let same = current.as_ref() == Some(&topic::settings(wanted));
+        let current = existing.map(topic_summary);
+        let same = current.as_ref() == Some(&topic_summary(wanted));
         let step =
             ImportStep { kind: EntryKind::Topic, name: &wanted.topic_name, current, same, remarks };
         outcomes.push(step.take(args, || broker.put_topic(existing, wanted)).await?);
         progress(&outcomes, all, format);
     }
-    for (wanted, remarks) in &groups_for(broker, plan).await? {
+    for (wanted, remarks) in &groups_for(is_waybill, plan) {
         let existing = groups.iter().find(|group| group.group_name == wanted.group_name);
         let attributes =
             merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
@@ -204,24 +207,25 @@ async fn import_to_broker(
     Ok(outcomes)
 }
 
-/// Returns the groups as `broker` accepts them: Apache rejects the attributes of Waybill.
-async fn groups_for(
-    broker: &Broker,
-    plan: &Plan,
-) -> Result<Vec<(SubscriptionGroupConfig, Vec<String>)>, Failure> {
+/// Returns the groups as a broker accepts them: Apache rejects the attributes of Waybill.
+fn groups_for(is_waybill: bool, plan: &Plan) -> Vec<(SubscriptionGroupConfig, Vec<String>)> {
     let is_own = |key: &str| key.starts_with("waybill.");
     let mut groups = plan.groups.clone();
-    let has_own = groups.iter().any(|(group, _)| group.attributes.keys().any(|key| is_own(key)));
-    // Even a rejection shows which program has responded.
-    if has_own && !broker.call(status::get().command()).await?.is_from_waybill() {
+    if !is_waybill {
         for (group, remarks) in &mut groups {
+            group.attributes.remove(IMPORTED);
             for (key, value) in group.attributes.iter().filter(|(key, _)| is_own(key)) {
                 remarks.push(format!("without its attribute {key}={value}"));
             }
             group.attributes.retain(|key, _| !is_own(key));
         }
     }
-    Ok(groups)
+    groups
+}
+
+fn topic_summary(config: &TopicConfig) -> String {
+    let origin = if is_imported(&config.attributes) { "imported" } else { "not imported" };
+    format!("{}, {origin}", topic::settings(config))
 }
 
 /// Sums up a group and names the settings that differ, since the summary may show none of them.
@@ -305,6 +309,11 @@ impl ImportStep<'_> {
 }
 
 impl Broker {
+    async fn is_waybill(&self) -> Result<bool, Failure> {
+        // Even a rejection shows which program has responded.
+        Ok(self.call(status::get().command()).await?.is_from_waybill())
+    }
+
     async fn put_topic(
         &self,
         existing: Option<&TopicConfig>,

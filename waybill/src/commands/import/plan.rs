@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use waybill_protocol::internal::imported::IMPORTED;
 use waybill_protocol::names::{DLQ_PREFIX, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MESSAGE_TYPE, MessageType, UNSPECIFIED, perm};
@@ -66,7 +67,7 @@ impl Plan {
 
 fn convert_topic(
     name: &str,
-    config: TopicConfig,
+    mut config: TopicConfig,
     untyped: MessageType,
 ) -> Result<(TopicConfig, Vec<String>), String> {
     // The lowest permission bit marks the topics named after the broker and its cluster.
@@ -99,6 +100,8 @@ fn convert_topic(
     let perm = config.perm
         & (if read > 0 { perm::READ } else { 0 } | if write > 0 { perm::WRITE } else { 0 });
     let queues = |number: i32, other: i32| if number > 0 { number } else { other.max(1) };
+    let mut attributes = BTreeMap::from([message_type.attribute()]);
+    attributes.extend(config.attributes.remove_entry(IMPORTED));
     let dropped = config.attributes.iter().filter(|(key, value)| {
         *key != MESSAGE_TYPE && !DEFAULT_ATTRIBUTES.contains(&(key.as_str(), value.as_str()))
     });
@@ -108,7 +111,7 @@ fn convert_topic(
         read_queue_nums: queues(read, write),
         write_queue_nums: queues(write, read),
         perm,
-        attributes: BTreeMap::from([message_type.attribute()]),
+        attributes,
         ..TopicConfig::default()
     };
     Ok((topic, remarks))

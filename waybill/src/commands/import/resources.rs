@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use waybill_protocol::group_settings;
+use waybill_protocol::internal::imported::is_imported;
 use waybill_protocol::remoting::{GroupRetryPolicyType, SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MESSAGE_TYPE, perm};
 
@@ -91,6 +92,7 @@ fn topic_spec(topic: &TopicConfig, broker: &Value) -> Value {
     let mut spec = json!({
         "brokerRef": broker, "topicName": topic.topic_name, "queues": queues,
         "messageType": topic.attributes.get(MESSAGE_TYPE),
+        "imported": is_imported(&topic.attributes),
         "permission": match topic.perm {
             perm::READ => "ReadOnly",
             perm::WRITE => "WriteOnly",
@@ -129,7 +131,7 @@ fn group_spec(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
     }
     let mut spec = json!({
         "brokerRef": broker, "groupName": group.group_name, "orderly": group.consume_message_orderly,
-        "retry": retry, "paused": !group.consume_enable,
+        "retry": retry, "paused": !group.consume_enable, "imported": is_imported(&group.attributes),
         "consumeTimeoutMinutes": group.consume_timeout_minute.clamp(1, TIMEOUT_MINUTES_MAX),
     });
     if let Some(spec) = spec.as_object_mut() {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use waybill_ops::config::{self, Invalid};
 use waybill_ops::text::standard_json;
+use waybill_protocol::internal::imported::mark_imported;
 use waybill_protocol::remoting::{JsonBody, SubscriptionGroupConfig, TopicConfig};
 
 use super::access::PlainAcl;
@@ -36,6 +37,14 @@ pub(super) struct SourceData {
     pub(super) access: Vec<PlainAcl>,
 }
 
+impl SourceData {
+    /// Records that the topics and groups come from Apache, where they served every namespace.
+    pub(super) fn mark_imported(&mut self) {
+        self.topics.values_mut().for_each(|topic| mark_imported(&mut topic.attributes));
+        self.groups.values_mut().for_each(|group| mark_imported(&mut group.attributes));
+    }
+}
+
 /// Any of the JSON files. As in a body, numeric keys may lack their quotes.
 #[derive(Serialize, Deserialize)]
 struct Document(Map<String, Value>);
@@ -53,6 +62,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<SourceData, Failure> {
         }
     }
     if wrong.is_empty() {
+        found.mark_imported();
         return Ok(found);
     }
     if wrong.len() > ERRORS_MAX {
