@@ -16,10 +16,10 @@ use waybill_protocol::remoting::pop_info::{
     MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
 };
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, CLIENT_SLOTS, Command, HELD_MAX, JsonBody, NAMED_BY_CLIENT, UNRENEWED,
+    CLIENT_LEASES, CLIENT_SLOTS, Command, HELD_MAX, JsonBody, NAMED_BY_CLIENT,
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
     PopMessageResponseHeader, QueueRequestHeader, SLOT_EPOCH, SLOT_OPENING, SUBSCRIBED_TOPICS,
-    USAGE_AFTER_POP,
+    UNRENEWED, USAGE_AFTER_POP,
 };
 
 use super::group_limits::cluster_view;
@@ -162,7 +162,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         attempt_id: None,
         subscribed_topics: None,
         named: false,
-is_unrenewed: false,
+        is_unrenewed: false,
         client_leases: None,
         client_slots: None,
         slot_epoch: None,

@@ -17,6 +17,7 @@ mod delivery;
 mod durability;
 mod every_request;
 mod hostile;
+mod imported_names;
 mod inspect;
 mod job_rules;
 mod jobs;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::group_settings::Edits;
-use waybill_protocol::internal::job_queue::BY_CODE;
 use waybill_protocol::internal::imported::IMPORTED;
+use waybill_protocol::internal::job_queue::BY_CODE;
 use waybill_protocol::internal::job_queue::{MARK, PULL_WARNING};
 use waybill_protocol::internal::unfinished::{MAX_BYTES, MAX_JOBS};
 use waybill_protocol::remoting::{

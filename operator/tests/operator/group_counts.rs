@@ -44,7 +44,7 @@ async fn receive(broker: &TestBroker) {
         batch_size: None,
         cluster: None,
         named: false,
-is_unrenewed: false,
+        is_unrenewed: false,
     };
     let _one_or_none = broker.broker.core().receive.pop(&pop, &CancellationToken::new()).await;
 }

@@ -56,7 +56,9 @@ class Team:
 
 def bring(source: toolbox.Server, target: toolbox.Server, *paths: pathlib.Path) -> int:
     """Runs the import and returns the number of changes."""
-    report = waybill("import", *paths, "--from", source.broker, "--broker", target.broker)
+    brokers = "--from", source.broker, "--broker", target.broker
+    # Apache counts a delayed message for a moment after it has become due.
+    report = waybill("import", *paths, *brokers, "--leave", "delayed")
     return int(report["done"])
 
 
@@ -120,7 +122,8 @@ def move(agent: toolbox.Agent, old: toolbox.Server, folder: pathlib.Path) -> Ite
             header |= dict.fromkeys(("queueId", "sysFlag", "bornTimestamp", "flag"), "0")
             remoting.call(old.broker, SEND_MESSAGE, header, b"later")
         words = WAYBILL, "import", "--from", old.broker, "--broker", new.broker
-        until("a warning", lambda: "still has 2 delayed" in attempt(*words).stderr, every_s=0.5)
+        until("a failure", lambda: "still has 2 delayed" in attempt(*words).stdout, every_s=0.5)
+        assert attempt(*words).returncode == 1
         yield "delayed"
 
 

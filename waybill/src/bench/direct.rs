@@ -217,7 +217,7 @@ impl DirectClient {
             subscribed_topics: None,
             grant: None,
             named: false,
-is_unrenewed: false,
+            is_unrenewed: false,
         };
         let not_received =
             |error| CallFailure { label: "receive failed".to_owned(), failure: refused(error) };

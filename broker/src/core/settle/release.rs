@@ -23,7 +23,12 @@ const EXPIRING_MS: i64 = 2_000;
 ///
 /// The lease would otherwise expire as an ordinary failure, and a poison message would use up the
 /// attempts of its whole batch. A client that comes back can still acknowledge and extend.
-fn death_at_deadline(delivery: DeliveryRef, lease: &Lease, leases: u32, now_ms: i64) -> LeaseChange {
+fn death_at_deadline(
+    delivery: DeliveryRef,
+    lease: &Lease,
+    leases: u32,
+    now_ms: i64,
+) -> LeaseChange {
     LeaseChange::new(delivery, lease.deadline_ms() - now_ms, LeaseEvent::HolderDeath { leases })
 }
 

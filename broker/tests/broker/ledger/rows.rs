@@ -84,7 +84,7 @@ const COMMON: LeaseRecord = LeaseRecord {
     deaths: 0,
     lethal: false,
     client_chose_duration: false,
-is_unrenewed: false,
+    is_unrenewed: false,
 };
 
 proptest! {
@@ -155,7 +155,7 @@ fn a_lease_has_this_form() {
         deaths: 0,
         lethal: false,
         client_chose_duration: false,
-is_unrenewed: false,
+        is_unrenewed: false,
     };
     assert_eq!(
         value_of(&lease),

@@ -101,7 +101,7 @@ impl DrainRig {
             batch_size: None,
             cluster: None,
             named: false,
-is_unrenewed: false,
+            is_unrenewed: false,
         };
         let answer = self
             .draining

@@ -14,8 +14,8 @@ use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::loopback::{ON_LOOPBACK, split_http};
 use waybill_protocol::internal::watchers::WATCHER;
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, UNRENEWED, PopMessageRequestHeader, SLOT_EPOCH,
-    SUBSCRIBED_TOPICS,
+    CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
+    SUBSCRIBED_TOPICS, UNRENEWED,
     codes::{own, request, response},
 };
 

@@ -154,7 +154,7 @@ pub(crate) fn pop_from(broker: &str) -> PopRequest {
         subscribed_topics: None,
         grant: None,
         named: false,
-is_unrenewed: false,
+        is_unrenewed: false,
     }
 }
 

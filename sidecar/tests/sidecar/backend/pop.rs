@@ -38,7 +38,7 @@ pub(crate) fn pop_request() -> PopRequest {
         subscribed_topics: None,
         grant: None,
         named: false,
-is_unrenewed: false,
+        is_unrenewed: false,
     }
 }
 

@@ -1,4 +1,4 @@
-//! `--from`: copies unconsumed messages from a running broker, and moves the groups' positions.
+//! `--from`: copies unconsumed messages and dead letters from a running broker, and moves groups.
 //!
 //! Positions only move forwards, so a group may consume on either broker while the import repeats.
 
@@ -6,11 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use futures::future::join_all;
+use waybill_admin::Request;
+use waybill_admin::messages::{self, Redrive};
 use waybill_admin::offsets::{self, ByQueue};
-use waybill_admin::{Request, status};
-use waybill_protocol::names::RETRY_PREFIX;
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
+use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::remoting::codes::response;
 
+use super::leftovers::Leftover;
 use super::mirror::{Mirror, Queue};
 use super::plan::Plan;
 use super::source::{Offsets, SourceData};
@@ -53,19 +56,6 @@ pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Res
     Ok(())
 }
 
-/// Warns of the messages that are in no queue yet, which a switch-over would leave behind.
-pub(super) async fn delayed_warning(source: &Broker) -> Option<String> {
-    let address = &source.address;
-    match source.ask(status::get()).await.map(|status| status.delayed()) {
-        Ok(0) => None,
-        Ok(count) => Some(format!(
-            "warning: {address} still has {}; keep that broker until all are due, and import again",
-            counted(count, "delayed message or retry", "delayed messages or retries")
-        )),
-        Err(error) => Some(format!("warning: cannot count delayed messages: {}", error.message())),
-    }
-}
-
 pub(super) async fn import(
     source: &Broker,
     args: &Args,
@@ -81,17 +71,28 @@ pub(super) async fn import(
         for (queue, row) in table(source, offsets::of_group(group, None)).await? {
             if queue.topic.starts_with(RETRY_PREFIX) && row.broker_offset > row.consumer_offset {
                 let retries = counted(row.broker_offset - row.consumer_offset, "retry", "retries");
-                let remarks = vec![format!("{group} must finish {retries} at {}", source.address)];
-                let (kind, result) = (EntryKind::Messages, ImportResult::LeftOut);
-                outcomes.push(ImportOutcome::new(kind, &queue.topic, result, remarks));
+                let reason = format!("{group} must finish {retries} at {}", source.address);
+                outcomes.push(Leftover::Retries.outcome(args, &queue.topic, reason));
             }
             // The broker's position replaces that of its file, which lags by seconds.
             let offsets = positions.entry(queue.topic).or_default().entry(group.clone());
             offsets.or_default().insert(queue.queue_id, row.consumer_offset);
         }
     }
-    for (topic, _) in &plan.topics {
-        let topic = &topic.topic_name;
+    let mut topics: Vec<_> =
+        plan.topics.iter().map(|(topic, _)| topic.topic_name.clone()).collect();
+    for &group in &imported {
+        let topic = dlq_topic(group);
+        match transfer.prepare_dead_letters(group, args).await {
+            Ok(false) => {}
+            Ok(true) => topics.push(topic),
+            Err(error) if error.is_refusal() => {
+                outcomes.push(Leftover::DeadLetters.outcome(args, &topic, error.message().into()));
+            }
+            Err(error) => return Err(error.hint("the same command again to continue")),
+        }
+    }
+    for topic in &topics {
         let groups = positions.remove(topic).unwrap_or_default();
         let (mirrors, copied) = match transfer.copy_topic(topic, &groups).await {
             Ok((mirrors, copied)) => (mirrors, Ok(copied)),
@@ -131,6 +132,56 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
+    /// Returns whether a group has dead letters to copy, and creates the topic for them.
+    async fn prepare_dead_letters(&self, group: &str, args: &Args) -> Result<bool, Failure> {
+        let topic = dlq_topic(group);
+        let queues = bounds(self.source, &topic).await?;
+        let stored: i64 = queues.values().map(|offsets| offsets.end - offsets.start).sum();
+        let open = if stored > 0 && self.source.is_waybill().await? {
+            self.count_open_letters(group).await?
+        } else {
+            stored
+        };
+        if open == 0 {
+            return Ok(false);
+        }
+        let letters = counted(open, "dead letter", "dead letters");
+        let address = &self.source.address;
+        if args.leave.contains(&Leftover::DeadLetters) {
+            return Err(Failure::failed(format!("{address} keeps {letters}")));
+        }
+        // A copy has no marks, so it would offer a job for a redrive that has had one.
+        if open < stored {
+            return Err(Failure::failed(format!(
+                "{address} has {letters} among redriven or dismissed ones; redrive or dismiss all"
+            )));
+        }
+        if !self.dry_run && bounds(self.target, &topic).await?.is_empty() {
+            let count = i32::try_from(queues.len()).unwrap_or(1);
+            let config = TopicConfig {
+                topic_name: topic,
+                read_queue_nums: count,
+                write_queue_nums: count,
+                ..TopicConfig::default()
+            };
+            self.target.put_topic(None, &config).await?;
+        }
+        Ok(true)
+    }
+
+    /// Counts the dead letters at Waybill's broker that were neither redriven nor dismissed.
+    async fn count_open_letters(&self, group: &str) -> Result<i64, Failure> {
+        let mut selection = Redrive { group, ..Redrive::default() };
+        let mut count = 0;
+        loop {
+            let page = self.source.ask(messages::dead_letters(selection.clone())).await?;
+            count += page.letters.len();
+            if !selection.advance(page.now, page.next, page.letters.len()) {
+                return Ok(i64::try_from(count).unwrap_or(i64::MAX));
+            }
+        }
+    }
+
     /// Copies a topic if all its queues can be aligned. Returns them, and a note on the change.
     async fn copy_topic<'a>(
         &'a self,
@@ -150,6 +201,8 @@ impl Transfer<'_> {
                 })?;
             let target = Queue { broker: self.target, topic, id, offsets };
             let slowest = groups.values().map(|one| one.get(&id).copied().unwrap_or(0)).min();
+            // A dead letter is unfinished even if a group has read it.
+            let slowest = if topic.starts_with(DLQ_PREFIX) { None } else { slowest };
             mirrors.push(Mirror::align(source, target, slowest.unwrap_or(0)).await?);
         }
         let count: i64 = mirrors.iter().map(Mirror::missing).map(|one| one.end - one.start).sum();

@@ -2,6 +2,7 @@
 
 mod access;
 mod backlog;
+mod leftovers;
 mod mirror;
 mod plan;
 mod resources;
@@ -23,6 +24,7 @@ use super::topic;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::output::{self, Format};
+use leftovers::Leftover;
 use plan::Plan;
 
 /// Requests between progress lines.
@@ -46,11 +48,14 @@ pub(crate) struct Args {
     /// containing them, such as `config` in a RocketMQ broker's store
     #[arg(value_name = "PATH", required_unless_present = "from")]
     paths: Vec<PathBuf>,
-    /// Also copy unconsumed messages and the groups' positions from this running broker. It
-    /// supplies the topics and groups too, unless a file does
+    /// Also copy unconsumed messages, dead letters and the groups' positions from this running
+    /// broker. It supplies the topics and groups too, unless a file does
     #[arg(long, value_name = "HOST:PORT", value_parser = crate::address::parse)]
     #[arg(conflicts_with = "resources")]
     from: Option<String>,
+    /// Succeed although the old broker has such messages that are not copied, separated by commas
+    #[arg(long, value_name = "KINDS", value_delimiter = ',', requires = "from")]
+    leave: Vec<Leftover>,
     /// Show what would be imported without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -122,11 +127,11 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         args.address.needs_one("--from")?;
     }
     let old = args.from.as_deref().map(|address| args.address.broker_at(address));
-    let mut warning = None;
+    let mut delayed = None;
     if let Some(old) = &old {
         backlog::read_catalog(old, &mut found).await?;
         // Counted before the copy, so that a message that becomes due is in one of the two.
-        warning = backlog::delayed_warning(old).await;
+        delayed = leftovers::delayed(old, &args).await;
     }
     let plan = Plan::new(found, args.message_type);
     let mut outcomes = plan.left_out.clone();
@@ -143,11 +148,8 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         Some(old) => outcomes.extend(backlog::import(old, &args, &plan, format).await?),
         None => outcomes.extend(backlog::left_out(&plan)),
     }
-    let reported = report(&args, &outcomes, format);
-    if let Some(warning) = warning {
-        output::progress(format, &warning);
-    }
-    reported
+    outcomes.extend(delayed);
+    report(&args, &outcomes, format)
 }
 
 async fn import_to_brokers(

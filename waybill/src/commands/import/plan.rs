@@ -77,7 +77,10 @@ fn convert_topic(
                 .to_owned(),
         );
     }
-    if topic::is_system(name) || name.starts_with(DLQ_PREFIX) {
+    if name.starts_with(DLQ_PREFIX) {
+        return Err("--from creates it if its group has dead letters".to_owned());
+    }
+    if topic::is_system(name) {
         return Err("brokers create it themselves".to_owned());
     }
     validate_topic(name).map_err(|error| error.to_string())?;

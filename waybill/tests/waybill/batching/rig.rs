@@ -102,7 +102,7 @@ pub(crate) fn pop_of(client: &str, (group, topic): (&str, &str), invisible_ms: i
         subscribed_topics: None,
         grant: None,
         named: false,
-is_unrenewed: false,
+        is_unrenewed: false,
     }
 }
 

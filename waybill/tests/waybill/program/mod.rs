@@ -7,6 +7,7 @@ mod dead_letters;
 mod failures;
 mod full_disk;
 mod garbage;
+mod imported_names;
 mod ipv6;
 mod leases;
 mod looking;

@@ -139,15 +139,70 @@ fn a_backlog_moves_to_another_broker_and_back() {
 }
 
 #[test]
-fn an_import_keeps_waybills_settings_and_warns_of_delayed_messages() {
+fn an_import_keeps_waybills_settings_and_fails_while_messages_are_delayed() {
     let dirs = [Dir::new(), Dir::new()];
     let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
-    let import = || new.admin(&["import", "--from", &old.broker]).ok().err;
+    let import = |more: &[&str]| new.admin(&[&["import", "--from", &old.broker], more].concat());
     old.admin(&["group", "create", "g", "--slots", "4"]).ok();
-    assert!(!import().contains("delayed"));
+    assert!(!import(&[]).ok().out.contains("delayed"));
     assert!(new.admin(&["group", "describe", "g"]).ok().out.contains("slots: 4"));
     old.client(&["message", "send", "--topic", "t", "--body", "x", "--delay", "1h"]).ok();
-    until("a warning", || import().contains("still has 1 delayed message"));
+    for more in [&["--output", "json"], &["--leave", "retries"]] {
+        let failed = import(more);
+        assert_eq!(failed.code, Some(1), "{}", failed.out);
+        assert!(failed.out.contains("still has 1 delayed message"), "{}", failed.out);
+    }
+    import(&["--leave", "delayed"]).ok();
+}
+
+#[test]
+fn an_import_copies_dead_letters_once_or_fails() {
+    let dirs = [Dir::new(), Dir::new()];
+    let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let import = |more: &[&str]| new.admin(&[&["import", "--from", &old.broker], more].concat());
+    let letters = |at: &Standalone| at.admin(&words("message dead-letters --group g")).ok().out;
+    let receive = words("message receive --topic t --group g --max 1 --output json");
+    let fail = |body: &str| {
+        old.client(&["message", "send", "--topic", "t", "--body", body]).ok();
+        let id = old.client(&receive).json()[0]["messageId"].as_str().expect("an id").to_owned();
+        old.admin(&words("lease release --group g")).ok();
+        until("a dead letter", || letters(&old).contains(&id));
+        id
+    };
+    old.admin(&words("topic create t --queues 1")).ok();
+    old.admin(&words("group create g --retry-max-times 0")).ok();
+    let id = fail("failed");
+    import(&["--dry-run"]).ok();
+    import(&["--leave", "dead-letters"]).ok();
+    assert!(!letters(&new).contains(&id));
+    import(&[]).ok();
+    import(&[]).ok();
+    assert_eq!(letters(&new).matches(&id).count(), 1, "{}", letters(&new));
+    new.admin(&words("message redrive --group g --all")).ok();
+    assert_eq!(new.client(&receive).json()[0]["body"], "failed");
+
+    old.admin(&words("message dismiss --group g --all")).ok();
+    import(&[]).ok();
+    fail("later");
+    let failed = import(&[]);
+    assert!(
+        failed.code == Some(1) && failed.out.contains("--leave dead-letters"),
+        "{}",
+        failed.out
+    );
+}
+
+#[test]
+fn keys_that_ask_for_replicas_are_refused() {
+    let dir = Dir::new();
+    let check =
+        |text| run(&["config", "check", "--broker-config", &file(&dir, "broker.conf", text)]);
+    check("brokerId=0\nbrokerRole=ASYNC_MASTER\ntotalReplicas=1\nhaListenPort=10912\n").ok();
+    let refused = "brokerRole=SYNC_MASTER\ninSyncReplicas=2\nenableDLegerCommitLog=true\n";
+    let lines = ["line 1, brokerRole", "line 2, inSyncReplicas", "line 3, enableDLegerCommitLog"];
+    check(refused).fails(64, &lines);
+    check("brokerRole=SLAVE\n").fails(64, &["asks for replicas"]);
 }
 
 #[test]

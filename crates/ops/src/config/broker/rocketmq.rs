@@ -8,6 +8,8 @@ const NO_NAME_SERVER: &str =
     "not needed: a broker knows its own routes, and clients and sidecars are given its address";
 const NO_REPLICAS: &str =
     "no equivalent: a broker has no replicas; put storePathRootDir on a durable disk";
+const ONE_COPY: &str = "asks for replicas, but a broker confirms a message with one copy; remove \
+     the key, and put the log on a replicated disk, in a bucket or in PostgreSQL (docs/stores.md)";
 const OPEN: &str = "would leave the broker open to all; convert plain_acl.yml with \
      `waybill import` and set authenticationEnabled, authorizationEnabled and usersFilePath \
      instead (docs/access-control.md)";
@@ -25,6 +27,19 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
     guards: &[
         Guard { keys: &["aclEnable", "enableACL"], harmless: &["false"], remedy: OPEN },
         CLIENT_CERTIFICATES,
+        // RocketMQ's sample files have these values, also those for a single broker.
+        Guard { keys: &["brokerRole"], harmless: &["ASYNC_MASTER"], remedy: ONE_COPY },
+        Guard { keys: &["brokerId"], harmless: &["0"], remedy: ONE_COPY },
+        Guard {
+            keys: &["totalReplicas", "inSyncReplicas", "minInSyncReplicas"],
+            harmless: &["1"],
+            remedy: ONE_COPY,
+        },
+        Guard {
+            keys: &["enableDLegerCommitLog", "enableControllerMode", "allAckInSyncStateSet"],
+            harmless: &["false"],
+            remedy: ONE_COPY,
+        },
         Guard {
             keys: &["tls.enable", "tls.client.authServer"],
             harmless: &["false"],
@@ -94,25 +109,13 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
             ],
             NO_NAME_SERVER,
         ),
-        (
-            &[
-                "brokerId",
-                "brokerRole",
-                "brokerIP2",
-                "haListenPort",
-                "haMasterAddress",
-                "slaveReadEnable",
-            ],
-            NO_REPLICAS,
-        ),
+        (&["brokerIP2", "haListenPort", "haMasterAddress", "slaveReadEnable"], NO_REPLICAS),
         (
             &[
                 "ha*",
                 "*Slave*",
                 "slave*",
                 "*nSyncReplicas",
-                "totalReplicas",
-                "allAckInSyncStateSet",
                 "*DLeger*",
                 "*dLeger*",
                 "*Controller*",
