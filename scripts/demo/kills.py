@@ -107,7 +107,9 @@ def run(trial: Trial, python: Path) -> str:
         sidecar = cluster.start_sidecar({SWITCH: trial.is_renewed})
         other_sidecar = cluster.start_sidecar({SWITCH: trial.is_renewed})
         waybill(f"message send --topic orders --body {JOB_S}", other_sidecar.address)
-        stack.enter_context(workers.running("first", sidecar.address))
+        # The client prints a traceback for each heartbeat that finds no sidecar.
+        is_quiet = trial.victim == LONG_OUTAGE
+        stack.enter_context(workers.running("first", sidecar.address, is_quiet))
         workers.next_event()
         stack.enter_context(workers.running("second", other_sidecar.address))
         wait_for_two_members(cluster.broker)

@@ -59,11 +59,15 @@ class Workers:
         self.events: queue.Queue[Event] = queue.Queue()
 
     @contextlib.contextmanager
-    def running(self, name: str, endpoint: str) -> Iterator[None]:
-        """Runs a worker, and kills it at the end."""
+    def running(self, name: str, endpoint: str, is_quiet: bool = False) -> Iterator[None]:
+        """Runs a worker, and kills it at the end. A quiet one prints no errors."""
         environment = os.environ | {"ROCKETMQ_ENDPOINTS": endpoint}
         with subprocess.Popen(
-            [self.python, WORKER], env=environment, stdout=subprocess.PIPE, text=True
+            [self.python, WORKER],
+            env=environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL if is_quiet else None,
+            text=True,
         ) as worker:
             self.processes[name] = worker
             threading.Thread(target=self.read, args=(name,), daemon=True).start()

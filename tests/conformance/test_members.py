@@ -158,15 +158,16 @@ def test_a_simple_consumers_jobs_from_two_brokers_count_together(folder, stack):
         client.open(client.consumer_settings("jobs", "jobs"))
         return client
 
-    def next_job(client):
+    def next_job(client, lease_s=3_600):
         def receive():
-            return client.receive("jobs", "jobs", invisible_s=3_600, batch=1, deadline_s=60)[1]
+            return client.receive("jobs", "jobs", invisible_s=lease_s, batch=1, deadline_s=60)[1]
 
         return until("a job arrives", receive)[0].system_properties.receipt_handle
 
     dying = connect()
     for _ in range(2):
-        next_job(dying)
+        # The lease outlasts its consumer, and the time in which the sidecar notices the death.
+        next_job(dying, lease_s=15)
     dying.close()
 
     # A job that was blamed for the death has used its only attempt, and would not arrive.
