@@ -1,6 +1,6 @@
 //! The end of a run, and its result.
 
-use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, RENEW_MAX_MS};
+use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, RENEW_MAX_MS, Scenario};
 use crate::sim::Sim;
 
 /// After the faults, every lease must end within the longest lease plus `clientGoneAfter` plus this
@@ -38,7 +38,10 @@ pub(crate) async fn settle(sim: &Sim) {
     let attempts = if plan.culprit.is_some() { i64::from(plan.attempts) } else { 0 };
     let from = sim.now().max(sim.audit().repeats_time_until());
     let from = from + sim.audit().pause_ms(0);
-    let end = from + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
+    // The lease of a simple consumer outlasts each death that a lethal message causes.
+    let chosen_ms = if plan.scenario == Scenario::Lethal { *plan.invisible_ms.end() } else { 0 };
+    let culprit_ms = attempts * (CULPRIT_ATTEMPT_MS + chosen_ms);
+    let end = from + lease + plan.gone_after_ms + BOUND_MS + culprit_ms;
     // Every message may have waited for that lease, and then follows at its group's rate.
     let messages = i64::try_from(plan.messages).unwrap_or(0);
     let end = end + plan.limits.max_rate.map_or(0, |rate| messages * 1_000 / i64::from(rate));
