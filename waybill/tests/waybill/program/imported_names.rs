@@ -4,7 +4,7 @@ use serde_json::json;
 use waybill_ops::access::authorization;
 use waybill_protocol::grpc::v2::{self, Code};
 
-use crate::support::client::{Grpc, received, resource, seconds, signed};
+use crate::support::client::{Grpc, announce_topic, received, resource, seconds, signed};
 use crate::support::process::{Dir, Standalone};
 
 const DATE: &str = "20270101T000000Z";
@@ -78,7 +78,10 @@ async fn only_an_imported_name_serves_other_namespaces() {
         long_polling_timeout: seconds(5),
         ..Default::default()
     };
-    assert_eq!(received(connect(&server).await, request("prod", receive)).await.len(), 1);
+    let mut grpc = connect(&server).await;
+    let kind = v2::ClientType::SimpleConsumer;
+    let _telemetry = announce_topic(&mut grpc, "client", "billing", "orders", kind).await;
+    assert_eq!(received(grpc, request("prod", receive)).await.len(), 1);
     let leases = server.admin(&["lease", "list", "--output", "json"]).json();
     assert_eq!(
         [&leases["leases"][0]["group"], &leases["leases"][0]["topic"]],
