@@ -114,9 +114,7 @@ spec:
                     - DeleteIfEmpty
                   type: string
                 imported:
-                  description: >-
-                    Marks the topic as imported from Apache RocketMQ, so that it serves gRPC clients
-                    of any namespace. The mark stays.
+                  description: "Marks the topic as imported from Apache RocketMQ, so that it serves gRPC clients of any\nnamespace. The mark stays."
                   type: boolean
                 jobQueue:
                   description: >-

@@ -169,9 +169,7 @@ spec:
                     - message: this name belongs to the system
                       rule: "!self.startsWith('CID_RMQ_SYS_')"
                 imported:
-                  description: >-
-                    Marks the group as imported from Apache RocketMQ, so that it serves gRPC clients
-                    of any namespace. The mark stays.
+                  description: "Marks the group as imported from Apache RocketMQ, so that it serves gRPC clients of any\nnamespace. The mark stays."
                   type: boolean
                 jobQueue:
                   description: >-
