@@ -19,50 +19,31 @@ use crate::messaging::{IGNORED_DEADLINE, NewMessage, Problem, SentMessage, rules
 const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
 const TRACEPARENT_BYTES_MAX: usize = 128;
-const IGNORED_UNIQUE_KEY: &str = "the unique key has no effect: this topic is not a job queue; \
-    create one with waybill queue create";
-const IGNORED_SETTINGS: &str = "the job's own retries and timeout have no effect: this topic is \
-    not a job queue; create one with waybill queue create";
 
-/// The options of a job that a topic may ignore.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Options {
-    deadline: bool,
-    unique_key: bool,
-    own_settings: bool,
+/// Returns whether the job has an option that a plain topic would ignore.
+fn has_queue_options(job: &NewJob) -> bool {
+    job.has_unique_key || !own_settings(&job.message).is_empty()
 }
 
-impl Options {
-    fn of(job: &NewJob) -> Self {
-        Self {
-            deadline: job.message.has_deadline(),
-            unique_key: job.has_unique_key,
-            own_settings: !own_settings(&job.message).is_empty(),
-        }
+/// Refuses the options that the job's topic would ignore, since it would run the job twice, or with
+/// other retries than its sender has stated.
+async fn check_queue_options(call: &Call<'_>, job: &NewJob) -> Result<(), Failure> {
+    let caller = call.caller();
+    let topic = &job.message.topic;
+    let refusal = |options: &str| {
+        Err(Failure::invalid(format!(
+            "{topic} is not a job queue, and so has no {options}; create one with waybill queue \
+             create"
+        )))
+    };
+    if job.has_unique_key && call.core.ignores_unique_keys(&caller, topic).await {
+        return refusal("unique keys");
     }
-
-    /// Returns the options among those of `jobs` that have no effect.
-    async fn ignored(call: &Call<'_>, topic: &str, jobs: &[Self]) -> Self {
-        let has_deadline = jobs.iter().any(|job| job.deadline);
-        let has_unique_key = jobs.iter().any(|job| job.unique_key);
-        Self {
-            deadline: has_deadline && call.core.ignores_deadlines(topic).await,
-            unique_key: has_unique_key && call.core.ignores_unique_keys(topic).await,
-            own_settings: jobs.iter().any(|job| job.own_settings)
-                && call.core.ignores_own_settings(topic).await,
-        }
+    let has_own_settings = !own_settings(&job.message).is_empty();
+    if has_own_settings && call.core.ignores_own_settings(&caller, topic).await {
+        return refusal("retries or timeout for one job");
     }
-
-    fn warnings(self, ignored: Self) -> Vec<String> {
-        let deadline = (self.deadline && ignored.deadline).then_some(IGNORED_DEADLINE);
-        let unique_key = (self.unique_key && ignored.unique_key).then_some(IGNORED_UNIQUE_KEY);
-        let mut warnings: Vec<_> =
-            deadline.into_iter().chain(unique_key).map(str::to_owned).collect();
-        if self.own_settings && ignored.own_settings {
-            warnings.push(IGNORED_SETTINGS.to_owned());
-        }
-        warnings
-    }
+    check_timeout(call, &job.message).await
 }
 
 fn own_settings(message: &NewMessage) -> OwnSettings {
@@ -123,22 +104,18 @@ fn header(call: &Call<'_>, name: &str) -> Option<String> {
 }
 
 async fn store(call: &Call<'_>, job: NewJob) -> Reply {
-    let options = Options::of(&job);
     Box::pin(queues::create_for(call, std::slice::from_ref(&job.message))).await?;
-    if options.own_settings {
-        Box::pin(check_timeout(call, &job.message)).await?;
+    if has_queue_options(&job) {
+        Box::pin(check_queue_options(call, &job)).await?;
     }
+    let has_deadline = job.message.has_deadline();
     let mut one = vec![job.message];
     if one.iter().any(|it| it.due_ms.is_some()) {
         Box::pin(call.core.drop_needless_delays(&call.caller(), &mut one)).await;
     }
     let sent = call.core.send(&call.caller(), one).await?.pop().ok_or(Problem::Defect)??;
-    let mut warnings = Vec::new();
-    if options != Options::default() {
-        let ignored = Box::pin(Options::ignored(call, &call.topic()?, &[options])).await;
-        warnings = options.warnings(ignored);
-    }
-    Ok(json(&answer(Ok(sent), warnings)))
+    let is_ignored = has_deadline && Box::pin(call.core.ignores_deadlines(&call.topic()?)).await;
+    Ok(json(&answer(Ok(sent), is_ignored)))
 }
 
 pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
@@ -151,17 +128,16 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     }
     let mut rejected = Vec::new();
     let mut converted = Vec::with_capacity(messages.len());
-    let mut options = Vec::with_capacity(messages.len());
+    let mut deadlines = Vec::with_capacity(messages.len());
     let now_ms = call.core.clock.now_ms();
     for (index, message) in messages.into_iter().enumerate() {
         let mut job = match malformed.get(&index) {
             Some(error) => Err(explain(error)),
             None => convert(call, ids, now_ms, topic.clone(), message),
         };
-        let stated = job.as_ref().map(Options::of).unwrap_or_default();
-        if stated.own_settings
-            && let Ok(new) = &job
-            && let Err(failure) = Box::pin(check_timeout(call, &new.message)).await
+        if let Ok(new) = &job
+            && has_queue_options(new)
+            && let Err(failure) = Box::pin(check_queue_options(call, new)).await
         {
             job = Err(failure);
         }
@@ -173,16 +149,16 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
             }
             Err(failure) => return Err(failure.in_entry("messages", index)),
         };
-        options.push(stated);
+        deadlines.push(job.message.has_deadline());
         converted.push(job.message);
     }
     Box::pin(queues::create_for(call, &converted)).await?;
     call.core.drop_needless_delays(&call.caller(), &mut converted).await;
     let sent = call.core.send_each(&call.caller(), &topic, converted).await?;
-    let ignored = Options::ignored(call, &topic, &options).await;
-    let results =
-        sent.into_iter().zip(options).map(|(sent, it)| answer(sent, it.warnings(ignored)));
-    let mut results: Vec<_> = results.collect();
+    let is_ignored = deadlines.contains(&true) && call.core.ignores_deadlines(&topic).await;
+    let results = sent.into_iter().zip(deadlines);
+    let mut results: Vec<_> =
+        results.map(|(sent, has_deadline)| answer(sent, has_deadline && is_ignored)).collect();
     for (index, failure) in rejected {
         results.insert(index.min(results.len()), failed(failure));
     }
@@ -219,7 +195,7 @@ fn convert(
     Ok(new)
 }
 
-fn answer(result: Result<SentMessage, Problem>, warnings: Vec<String>) -> SendAnswer {
+fn answer(result: Result<SentMessage, Problem>, is_deadline_ignored: bool) -> SendAnswer {
     match result {
         Ok(sent) => SendAnswer {
             message_id: Some(sent.message_id),
@@ -227,7 +203,11 @@ fn answer(result: Result<SentMessage, Problem>, warnings: Vec<String>) -> SendAn
             tag: sent.first_tag,
             unchecked: sent.is_unchecked.then_some(true),
             recall_handle: sent.recall_handle,
-            warnings: (!warnings.is_empty()).then_some(warnings),
+            warnings: if is_deadline_ignored {
+                Some(vec![IGNORED_DEADLINE.to_owned()])
+            } else {
+                None
+            },
             error: None,
         },
         Err(problem) => failed(problem.into()),

@@ -2,7 +2,8 @@
 
 use waybill_protocol::deduplication::{DedupBy, Deduplication, is_unique};
 use waybill_protocol::expiry::DEADLINE;
-use waybill_protocol::group_settings::RENEW_MAX_TIME;
+use waybill_protocol::group_settings::{Attributes, RENEW_MAX_TIME};
+use waybill_protocol::internal::UNCREATED;
 use waybill_protocol::internal::job_queue::{UNIQUE_KEY, is_queue_topic};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
@@ -26,19 +27,30 @@ impl Messaging {
     }
 
     /// Returns whether a topic is known not to keep the unique keys of jobs.
-    pub(crate) async fn ignores_unique_keys(&self, topic: &str) -> bool {
-        self.messages.topic_config(topic).await.is_ok_and(|topic| {
-            let by = Deduplication::of(&topic.attributes).map(|rule| rule.by);
-            !is_unique(&topic.attributes) || by != Some(DedupBy::Property(UNIQUE_KEY))
+    pub(crate) async fn ignores_unique_keys(&self, caller: &Caller, topic: &str) -> bool {
+        self.stored_topic_is(caller, topic, |attributes| {
+            let by = Deduplication::of(attributes).map(|rule| rule.by);
+            !is_unique(attributes) || by != Some(DedupBy::Property(UNIQUE_KEY))
         })
+        .await
     }
 
     /// Returns whether a topic is known not to be a job queue.
-    pub(crate) async fn ignores_own_settings(&self, topic: &str) -> bool {
-        self.messages
-            .topic_config(topic)
-            .await
-            .is_ok_and(|topic| !is_queue_topic(&topic.attributes))
+    pub(crate) async fn ignores_own_settings(&self, caller: &Caller, topic: &str) -> bool {
+        self.stored_topic_is(caller, topic, |attributes| !is_queue_topic(attributes)).await
+    }
+
+    /// Returns false for a topic that is missing or forbidden, which the send itself deals with.
+    async fn stored_topic_is(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        holds: impl FnOnce(&Attributes) -> bool,
+    ) -> bool {
+        self.access.allows(&caller.identity, permissions::sending(topic))
+            && self.messages.topic_config(topic).await.is_ok_and(|topic| {
+                !topic.attributes.contains_key(UNCREATED) && holds(&topic.attributes)
+            })
     }
 
     /// Returns a job queue's timeout if it is known to be below a job's own.

@@ -10,36 +10,36 @@ from harness.waiting import until
 WRITTEN = '{"id": 123456789012345678901234567890, "price": 1.10}'
 
 
-def send_command(cluster, topic, *options, line=""):
-    """Returns the warnings of a send that must succeed."""
+def send_command(cluster, topic, *options, line="", is_refused=False):
+    """Returns the standard error of a send."""
     words = ["message", "send", "--topic", topic, "--endpoint", cluster.sidecar.address]
     done = attempt(WAYBILL, *words, *options, input=line)
-    assert done.returncode == 0, done.stderr
+    assert bool(done.returncode) == is_refused, done.stderr
     return done.stderr
 
 
 def test_one_reader(cluster: Cluster) -> None:
-    """A single send, a list and --json-lines store the same job, or only a line is taken."""
+    """A single send, a list and --json-lines store the same job, or all refuse it."""
     queue = Queue(cluster, "q", "--type mixed")
-    for fields, stored, warning in (
+    for fields, stored, cause in (
         (f'"body": {WRITTEN}', {"body": WRITTEN}, ""),
         ('"body": false, "tag": 7, "keys": 8', {"body": "false", "tag": "7", "keys": ["8"]}, ""),
         ('"body": 1, "properties": {"n": 1, "gone": null}', {"properties": {"n": "1"}}, ""),
         ('"body": [], "properties": [], "delayMs": 1.0', {"body": "[]"}, ""),
         ('"body": "x", "messageId": "order-17"', {"messageId": "order-17"}, ""),
-        ('"body": "x", "keys": ["my film"]', {"keys": ["my", "film"]}, "space"),
-        ('"body": "x", "keys": [""]', {"keys": []}, "empty"),
-        ('"body": "x", "properties": {"WAYBILL_DEADLINE": "1"}', {"body": "x"}, "1970"),
-        ('"body": "x", "bodyBase64": "eQ=="', {"body": "y"}, "body has no effect"),
-        ('"body": "x", "messageGroup": "m", "priority": "1"', {"messageGroup": "m"}, "priority"),
+        ('"body": "x", "keys": ["my film"]', {}, "space"),
+        ('"body": "x", "keys": [""]', {}, "empty"),
+        ('"body": "x", "properties": {"WAYBILL_DEADLINE": "1"}', {}, "1970"),
+        ('"body": "x", "bodyBase64": "eQ=="', {}, "bodyBase64"),
+        ('"body": "x", "messageGroup": "m", "priority": "1"', {}, "priority"),
     ):
         line = f"{{{fields}}}"
         for body in (line, f'{{"messages": [{line}]}}'):
-            answer = queue.sidecar.call(queue.messages, body.encode(), 400 if warning else 200)
-            assert codes([answer]) == ["BAD_REQUEST" if warning else "OK"], line
-        said = send_command(cluster, "q", "--json-lines", line=line)
-        assert warning in said and bool(said) == bool(warning), (line, said)
-        for _ in range(1 if warning else 3):
+            answer = queue.sidecar.call(queue.messages, body.encode(), 400 if cause else 200)
+            assert codes([answer]) == ["BAD_REQUEST" if cause else "OK"], line
+        said = send_command(cluster, "q", "--json-lines", line=line, is_refused=bool(cause))
+        assert cause in said and bool(said) == bool(cause), (line, said)
+        for _ in range(0 if cause else 3):
             (job,) = queue.receive()
             assert job == job | stored, line
             queue.report("ack", job)
@@ -50,8 +50,9 @@ def test_one_reader(cluster: Cluster) -> None:
          "ILLEGAL_MESSAGE_PROPERTY_KEY"),
     ):
         job = {"body": "x", **fields}
+        is_refused = "topic" not in fields  # only a line may be a printed message
         assert codes([queue.sidecar.call(queue.messages, job, 400)]) == [code]
-        send_command(cluster, "q", "--json-lines", line=json.dumps(job))
+        send_command(cluster, "q", "--json-lines", line=json.dumps(job), is_refused=is_refused)
     results = queue.send_list([{"body": "x", "messageId": " "}, {"body": "x"}])
     assert codes(results) == ["ILLEGAL_MESSAGE_ID", "OK"]
     send_command(cluster, "q", "--json-lines", line='{"body":1,"messageId":"l","delayMs":600000}')

@@ -143,8 +143,8 @@ def test_names_in_use(cluster: Cluster) -> None:
         command(broker, f"{kind} create {kind} {options}")
         assert f"plain {kind}" in put(sidecar, kind, 409)["message"]
         assert f"plain {kind}" in refusal(broker, f"queue delete {kind}")
-    sent = sidecar.call("topics/topic/messages", {"body": "x", "uniqueKey": "k"})
-    assert "not a job queue" in sent["warnings"][0]
+    refused = sidecar.call("topics/topic/messages", {"body": "x", "uniqueKey": "k"}, 400)
+    assert "not a job queue" in refused["error"]["message"]
     sidecar.call("topics/topic/messages", {"body": "x", "delayMs": 2 * DAY_MS}, 400)
 
     # A worker that comes first leaves a group, and the settings of a plain topic in the caches.

@@ -79,8 +79,8 @@ def test_own_settings(cluster: Cluster) -> None:
     assert [first.get("lastAttempt"), second.get("lastAttempt")] == [None, True]
     assert "its sender chose" in queue.status(name)["error"]
     plain = Queue(cluster, "plain")
-    sent = plain.sidecar.call(plain.messages, {"body": "x", "retries": 1})
-    assert "not a job queue" in sent["warnings"][0]
+    refused = plain.sidecar.call(plain.messages, {"body": "x", "retries": 1}, 400)
+    assert "not a job queue" in refused["error"]["message"]
 
 
 def test_long_waits(cluster: Cluster) -> None:

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 use waybill_ops::clock;
-use waybill_protocol::expiry::{DEADLINE, parse_deadline};
+use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::internal::job_queue::OwnSettings;
 use waybill_protocol::message::properties::SHARDING_KEY;
 use waybill_sidecar::http::NewJob;
@@ -43,7 +43,6 @@ pub(super) struct Content {
     pub(super) options: JobOptions,
     /// Whether the line may be a printed message, which has fields of an earlier send.
     pub(super) is_copy: bool,
-    pub(super) warnings: Vec<String>,
 }
 
 /// Lines that were ready together, with their numbers.
@@ -116,32 +115,22 @@ fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
         fields.delay_ms = options.delay.and_then(|delay| delay.as_millis().try_into().ok());
     }
     fields.once = fields.once.or(Some(options.is_once));
-    let mut warnings = drop_ineffective(&mut fields);
-    // The reader would reject some values of these, which lines have always been allowed.
-    let mut keys = fields.keys.take().unwrap_or_default();
-    if keys.iter().any(|key| key.is_empty() || key.contains(' ')) {
-        warnings.push("keys are split at each space, and an empty one has no effect".to_owned());
+    drop_printed_fields(&mut fields);
+    if fields.message_id.as_ref().is_some_and(|id| id.trim().is_empty()) {
+        return Err("messageId cannot be blank; leave it out".to_owned());
     }
-    let deadline = fields.properties.as_mut().and_then(|it| it.remove(DEADLINE));
     // Even an empty text replaces the value of an option.
-    let [tag, message_group, lite_topic] =
-        [fields.tag.take(), fields.message_group.take(), fields.lite_topic.take()];
-    let NewJob { mut message, has_unique_key } = NewJob::new(fields, clock::now_ms())?;
+    let tag = fields.tag.take();
+    let lite_topic = fields.lite_topic.take();
+    let message_group = fields.message_group.clone();
+    fields.message_group.take_if(|group| group.is_empty());
+    let NewJob { message, has_unique_key } = NewJob::new(fields, clock::now_ms())?;
     let has_own_settings = !OwnSettings::of_map(&message.user_properties).is_empty();
-    message.keys.retain(|key| !keys.contains(key));
-    keys.append(&mut message.keys);
-    if let Some(deadline) = deadline {
-        if parse_deadline(&deadline).is_none() {
-            let why = "it is not in milliseconds since 1970";
-            warnings.push(format!("{DEADLINE} has no effect: {why}"));
-        }
-        message.user_properties.entry(DEADLINE.to_owned()).or_insert(deadline);
-    }
     Ok(Content {
         id: Some(message.message_id).filter(|id| !id.is_empty()),
         body: message.body,
         tag,
-        keys,
+        keys: message.keys,
         properties: message.user_properties,
         message_group,
         priority: message.priority,
@@ -149,31 +138,26 @@ fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
         due_ms: message.due_ms.filter(|_| has_due_time),
         options: JobOptions { is_once: message.is_once, has_unique_key, has_own_settings },
         is_copy,
-        warnings,
     })
 }
 
-/// Removes the fields that others overrule, or that a copy does not keep. Returns warnings.
-fn drop_ineffective(job: &mut Message) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let is_printed = !std::mem::take(&mut job.copied_fields).is_empty();
-    // A printed message has a binary body in both forms, and its message group as a property too.
-    if job.body_base64.is_some() && job.body.take().is_some() && !is_printed {
-        warnings.push("body has no effect beside bodyBase64".to_owned());
+/// Removes what a printed message has twice, and what its copy does not keep.
+fn drop_printed_fields(job: &mut Message) {
+    if job.copied_fields.is_empty() {
+        return;
     }
-    if let (Some(properties), Some(_)) = (&mut job.properties, &job.message_group) {
-        properties.remove(SHARDING_KEY);
+    job.copied_fields.clear();
+    if job.body_base64.is_some() {
+        job.body = None;
     }
-    if job.message_group.as_ref().is_some_and(|it| !it.is_empty()) && job.priority.take().is_some()
-    {
-        warnings.push("priority has no effect beside messageGroup".to_owned());
-    }
-    if job.message_id.take_if(|id| id.trim().is_empty()).is_some() {
-        warnings.push("a blank messageId has no effect".to_owned());
+    if job.message_group.is_some() {
+        job.priority = None;
+        if let Some(properties) = &mut job.properties {
+            properties.remove(SHARDING_KEY);
+        }
     }
     // With once, a copy keeps its id, so that the copying can be repeated.
-    if is_printed && job.once != Some(true) {
+    if job.once != Some(true) {
         job.message_id = None;
     }
-    warnings
 }

@@ -165,7 +165,6 @@ impl Sender<'_> {
                         content.priority = None;
                     }
                     content.due_ms.take_if(|ms| !self.has_delays && *ms <= clock::now_ms());
-                    content.warnings.iter().for_each(|warning| self.warn_once(number, warning));
                     let has_own_id = content.id.is_some();
                     let id = content.id.take().unwrap_or_else(|| self.ids.next());
                     let mut options = content.options;
