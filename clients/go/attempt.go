@@ -60,7 +60,7 @@ func (j *Job) conclude(result []byte, err error) outcome {
 	switch {
 	case err == nil && !j.waits.isMet:
 		// Also after a stop: the server decides whether a late success counts.
-		return outcome{"ack", report{Result: string(result)}}
+		return outcome{verb: "ack", fields: report{Result: string(result)}}
 	case j.stopReason != "":
 		return outcomeOfStop(j.stopReason)
 	case j.waits.isMet:

@@ -61,9 +61,11 @@ func Snooze(delay time.Duration) error {
 type outcome struct {
 	verb   string // ack or nack; with none, the end of the session releases the job
 	fields report
+	// Closes when the server has the job's output. It is nil without any.
+	lastWords <-chan struct{}
 }
 
-func nack(fields report) outcome { return outcome{"nack", fields} }
+func nack(fields report) outcome { return outcome{verb: "nack", fields: fields} }
 
 func outcomeOfError(err error) (end outcome) {
 	// The search calls the error's own methods. Unwrap panics for a nil *os.PathError, for example.

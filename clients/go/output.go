@@ -21,7 +21,6 @@ const (
 	outputTailBytes = 64 << 10
 	// The middle of a text is dropped in steps of this length.
 	outputSlackBytes = 1 << 20
-	lastWordsWait    = 5 * time.Second
 	outputWait       = 10 * time.Second
 )
 
@@ -75,7 +74,6 @@ type outputBuffer struct {
 	ended   chan struct{} // closed when the function has returned
 	stopped chan struct{} // closed when the sender has returned
 	written chan struct{}
-	abandon context.CancelFunc
 }
 
 // Write adds text to the job's output, which [Run.Output] and the console show. It never waits or
@@ -90,9 +88,7 @@ func (j *Job) Write(text []byte) (int, error) {
 	if out.ended == nil {
 		out.ended, out.stopped = make(chan struct{}), make(chan struct{})
 		out.written = make(chan struct{}, 1)
-		var ctx context.Context
-		ctx, out.abandon = context.WithCancel(j.reporter.ctx)
-		go j.sendOutput(ctx)
+		go j.sendOutput(j.reporter.ctx)
 	}
 	out.unsent = append(out.unsent, text...)
 	out.trim(outputSlackBytes)
@@ -185,19 +181,14 @@ func (j *Job) sendOutput(ctx context.Context) {
 	}
 }
 
-// finish waits briefly for the last text, since the server takes none after a success.
-func (out *outputBuffer) finish() {
+// finish ends the text. The channel closes when the server has all of it, or the worker ends.
+// It is nil for a job that has written nothing.
+func (out *outputBuffer) finish() <-chan struct{} {
 	out.mu.Lock()
+	defer out.mu.Unlock()
 	out.isClosed = true
-	ended := out.ended
-	out.mu.Unlock()
-	if ended == nil {
-		return
+	if out.ended != nil {
+		close(out.ended)
 	}
-	close(ended)
-	defer out.abandon()
-	select {
-	case <-out.stopped:
-	case <-time.After(lastWordsWait):
-	}
+	return out.stopped
 }

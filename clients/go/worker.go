@@ -167,7 +167,10 @@ func (w *worker) begin(received *delivery) {
 		err := errGoexit
 		defer func() {
 			end := job.conclude(result, err)
-			job.output.finish()
+			end.lastWords = job.output.finish()
+			if end.verb == "" && end.lastWords != nil {
+				<-end.lastWords
+			}
 			w.finish(own, end)
 		}()
 		result, err = job.execute(context.WithValue(ctx, jobKey{}, job))
@@ -180,12 +183,12 @@ func (w *worker) finish(own *slot, end outcome) {
 	own.cancel(nil)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch end.verb {
-	case "ack":
+	switch {
+	case end.verb == "ack" && end.lastWords == nil:
 		w.unconfirmed[own.job.delivery] = struct{}{}
 		w.keepSlot(own.job.delivery)
 		w.lastAck = w.report(own.job.delivery, end)
-	case "nack":
+	case end.verb != "":
 		w.unconfirmed[own.job.delivery] = struct{}{}
 		// The server should know of a failure before it chooses this worker's next job.
 		answered := w.report(own.job.delivery, end)
@@ -211,6 +214,10 @@ func (w *worker) report(job *delivery, end outcome) <-chan struct{} {
 	answered := make(chan struct{})
 	w.unsettled++
 	go func() {
+		// The server takes no text after a success.
+		if end.lastWords != nil {
+			<-end.lastWords
+		}
 		if err := w.reporter.settle(job, end); err != nil {
 			w.fail(err)
 		}

@@ -71,7 +71,6 @@ def test_a_killed_child_keeps_the_end_of_long_output(site):
     text = ""
     for part in run.output():
         text += "…" * part.gap + part.text
-        # A worker waits only briefly for the last text, which a busy machine must not decide.
         if len(text) >= 4 << 20:
             (site.folder / "go").touch()
     start, *_, tail = text.split("…")

@@ -138,7 +138,7 @@ export class Delivery extends Job {
     } finally {
       this.#hasEnded = true;
       this.#progressBox?.close();
-      if (this.#output) await this.#output.finish();
+      this.#output?.finish();
     }
     // `Promise.all` of two joins may reject while the second is still sending.
     if (this.#waits) await this.#waits.finish();

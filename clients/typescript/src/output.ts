@@ -27,7 +27,6 @@ export const TAIL_CHARACTERS = 64 << 10;
  * @internal
  */
 export const SLACK_CHARACTERS = 1 << 20;
-const LAST_WORDS_MS = 5000;
 
 /** A part of what a job has written. */
 export interface Output {
@@ -58,7 +57,19 @@ export interface OutputEntry {
  */
 export interface OutputSink {
   write(text: string): void;
-  finish(): Promise<void>;
+  finish(): void;
+}
+
+const lastWords = new WeakMap<wire.Received, Promise<void>>();
+
+/**
+ * Returns the wait for the last text of an ended delivery, if it has any. Its outcome must follow
+ * that text through any outage, since the server takes none after a success.
+ *
+ * @internal
+ */
+export function lastWordsOf(message: wire.Received): Promise<void> | undefined {
+  return lastWords.get(message);
 }
 
 /**
@@ -73,7 +84,6 @@ export class OutputWriter implements OutputSink {
   #sentBytes = 0;
   #isClosed = false;
   #isRefused = false;
-  #hasGivenUp = false;
   #sending?: Promise<void>;
 
   constructor(
@@ -89,14 +99,10 @@ export class OutputWriter implements OutputSink {
     this.#sending ??= this.#sendAll();
   }
 
-  /** Waits briefly for the last text, since the server takes none after a success. */
-  async finish(): Promise<void> {
+  finish(): void {
     this.#isClosed = true;
     this.#ended.abort();
-    const timer = new AbortController();
-    const late = pause(LAST_WORDS_MS, timer.signal).then(() => true);
-    if (await Promise.race([this.#sending, late])) this.#giveUp("the server is too slow");
-    timer.abort();
+    if (this.#sending) lastWords.set(this.message, this.#sending);
   }
 
   /** Drops what the server would refuse, if that is more than `slack` characters. */
@@ -121,7 +127,7 @@ export class OutputWriter implements OutputSink {
       try {
         await this.#send(bytes.toString());
       } catch (error) {
-        this.#warn(String(error));
+        this.warn(`some output of job ${this.message.messageId} is not kept: ${String(error)}`);
         return this.#sendTail(bytes.toString());
       }
       this.#sentBytes += bytes.length;
@@ -140,7 +146,7 @@ export class OutputWriter implements OutputSink {
 
   async #send(text: string, tail?: boolean): Promise<void> {
     const entry = { receiptHandle: this.message.receiptHandle, from: this.#sentBytes, text, tail };
-    while (!this.#hasGivenUp) {
+    for (;;) {
       try {
         return await this.batcher.add(entry, 0);
       } catch (error) {
@@ -148,17 +154,6 @@ export class OutputWriter implements OutputSink {
         await pause(PAUSE_MS);
       }
     }
-  }
-
-  #giveUp(reason: string): void {
-    if (this.#hasGivenUp) return;
-    this.#hasGivenUp = this.#isClosed = true;
-    this.#unsent = "";
-    this.#warn(reason);
-  }
-
-  #warn(reason: string): void {
-    this.warn(`some output of job ${this.message.messageId} is not kept: ${reason}`);
   }
 }
 

@@ -1,7 +1,7 @@
 import { Batcher } from "./batcher.js";
 import type { Connection } from "./connection.js";
 import { fromFailure, hasStatus, isQueueMissing, type Stopped } from "./errors.js";
-import type { OutputEntry } from "./output.js";
+import { lastWordsOf, type OutputEntry } from "./output.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type * as wire from "./wire.js";
 
@@ -98,6 +98,8 @@ export async function settle(
   const { receiptHandle, tag, messageId, deliveryAttempt } = message;
   let failure = fields.count === false || fields.unknown ? undefined : fields.error;
   let stop: Stop;
+  const lastWords = lastWordsOf(message);
+  if (lastWords) await lastWords;
   try {
     stop = await reports(message)[verb].add({ receiptHandle, ...fields }, Infinity);
   } catch (error) {

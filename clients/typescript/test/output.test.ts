@@ -79,7 +79,6 @@ describe("output", { concurrency: 4 }, () => {
     let text = "";
     for await (const part of (await scene.queue.job("flood").send()).output()) {
       text += part.text;
-      // A worker waits only briefly for the last text, which a busy machine must not decide.
       if (text.length >= 4 << 20) writeFileSync(join(folder, "go"), "");
     }
     assert.deepEqual([text.length, text.slice(-8)], [(4 << 20) + (64 << 10), "xthe end"]);

@@ -31,17 +31,10 @@ pub(super) async fn run(
     program: &Program,
     delivery: &Delivery,
     input: Input,
+    kept: Option<&KeptOutput>,
 ) -> Result<Ending, Failure> {
-    let keep = || KeptOutput::start(context.consumer.client().clone(), input.token.clone());
-    let kept = if context.keeps_output { Some(keep()) } else { None };
-    match program.start(input.environment(), input.body, kept.as_ref()) {
-        Ok(process) => {
-            let ending = supervise(context, process, delivery).await;
-            if let Some(kept) = kept {
-                kept.finish(&delivery.message_id).await;
-            }
-            Ok(ending)
-        }
+    match program.start(input.environment(), input.body, kept) {
+        Ok(process) => Ok(supervise(context, process, delivery).await),
         Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
             Ok(unusable(delivery, "the properties do not fit into the environment"))
         }

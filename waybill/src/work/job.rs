@@ -15,6 +15,7 @@ use super::ending::{Ending, Outcome, Trouble};
 use super::gateway::GatewayDoubt;
 use super::handler::Handler;
 use super::input::Input;
+use super::kept_output::KeptOutput;
 use super::process::Program;
 use super::{report, watch};
 use crate::client::{Delivery, PushConsumer};
@@ -74,10 +75,15 @@ impl JobContext {
         {
             return Box::pin(self.release(delivery)).await.map(|_| trouble);
         }
+        let mut kept = None;
         let ended = match (Input::new(&self.consumer, delivery, message), &self.runner) {
             (Ok(input), Runner::Program(program)) => {
+                if self.keeps_output {
+                    let client = self.consumer.client().clone();
+                    kept = Some(KeptOutput::start(client, input.token.clone()));
+                }
                 // Boxed, or each short job of a handler would be copied at this size.
-                Box::pin(command::run(self, program, delivery, input)).await
+                Box::pin(command::run(self, program, delivery, input, kept.as_ref())).await
             }
             (Ok(input), Runner::Handler(handler)) => handler.run(self, delivery, input).await,
             (Err(error), _) => {
@@ -88,7 +94,7 @@ impl JobContext {
         match ended {
             Ok(mut ending) => {
                 self.blame_job(delivery, &mut ending);
-                self.report(delivery, ending).await
+                self.report(delivery, ending, kept).await
             }
             Err(failure) => self.release(delivery).await.and(Err(failure)),
         }
@@ -142,12 +148,12 @@ impl JobContext {
 
     /// Snoozes a job that has not begun.
     pub(super) async fn postpone(&self, delivery: &Delivery, delay: Duration) -> JobResult {
-        self.report(delivery, Ending::new(Outcome::Snoozed(Some(delay)))).await
+        self.report(delivery, Ending::new(Outcome::Snoozed(Some(delay))), None).await
     }
 
     /// Releases a job that has not begun.
     pub(super) async fn release(&self, delivery: &Delivery) -> JobResult {
-        self.report(delivery, Ending::new(Outcome::Released)).await
+        self.report(delivery, Ending::new(Outcome::Released), None).await
     }
 
     /// Returns whether the worker has got a signal, which may also have ended a job just now.
@@ -169,10 +175,16 @@ impl JobContext {
         sleep(ABORTED_LIMIT).await;
     }
 
-    async fn report(&self, delivery: &Delivery, ending: Ending) -> JobResult {
+    async fn report(&self, delivery: &Delivery, ending: Ending, kept: Option<KeptOutput>) -> JobResult {
         let trouble = ending.trouble;
+        let text_and_outcome = async {
+            if let Some(kept) = kept {
+                kept.finish(&delivery.message_id).await;
+            }
+            report::until_answered(&self.consumer, delivery, ending).await
+        };
         let reported = tokio::select! {
-            reported = report::until_answered(&self.consumer, delivery, ending) => reported,
+            reported = text_and_outcome => reported,
             () = self.must_abandon_report(trouble) => {
                 Err(Failure::unavailable("the worker had to stop before the server accepted it"))
             }

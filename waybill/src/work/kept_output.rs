@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::internal::output::{DELIVERY_BYTES_MAX, TAIL_BYTES_MAX};
 
@@ -24,8 +24,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The pauses that a quiet program saves up. Its last lines before it reports a success itself,
 /// after which the server takes no more, then go at once.
 const SAVED_PAUSES: Duration = Duration::from_secs(2);
-/// The longest time for which a job's outcome waits for its last text.
-const LAST_WORDS: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Unsent {
@@ -84,14 +82,14 @@ impl KeptOutput {
         Inlet { buffer: Arc::clone(&self.buffer), rest: Vec::new() }
     }
 
-    /// Waits briefly for the last text, and logs what is not kept.
+    /// Waits for the last text through any outage, since the server takes none after a success.
     pub(super) async fn finish(self, message_id: &str) {
         self.buffer.unsent.lock().is_closed = true;
         self.buffer.changed.notify_one();
-        let reason = match timeout(LAST_WORDS, self.sender).await {
-            Ok(Ok(Ok(()))) => return,
-            Ok(Ok(Err(error))) => error.message().to_owned(),
-            _late => "the server has not answered in time".to_owned(),
+        let reason = match self.sender.await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.message().to_owned(),
+            Err(error) => error.to_string(),
         };
         tracing::warn!(message_id, reason, "some of the job's output is not kept");
     }

@@ -78,9 +78,13 @@ class Attempt:
         """Returns None for a job that the end of the session will release."""
         _capture.enter(self.delivery.write if registry.captures_logs else None)
         outcome = await self._run(registry, threads)
+        if not outcome:
+            await self.finish_output()
+        return outcome
+
+    async def finish_output(self) -> None:
         if output := self.delivery.output:
             await output.finish()
-        return outcome
 
     async def _run(self, registry: Registry, threads: Threads) -> Outcome | None:
         try:
@@ -110,6 +114,8 @@ class Attempt:
             chosen, first_try = first_try or channel, None
             return chosen.report(kind, handle, name, fields)
 
+        if self.delivery.output:
+            await self.finish_output()
         try:
             stop = await channel.repeat(call)
         except Rejected as error:

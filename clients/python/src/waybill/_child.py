@@ -98,6 +98,7 @@ class Child(Link[Begin | Stop]):
             attempt, registry = job
             # As in any worker, each job has a task, and so context variables, of its own.
             outcome = await asyncio.create_task(attempt.run(registry, self._threads))
+            await attempt.finish_output()
             memory_bytes = resident_bytes() if self._setup.reports_memory else 0
             self.send(Done(outcome, attempt.job._stopping, memory_bytes))
         self.hang_up()

@@ -16,7 +16,6 @@ from ._wire import Fields, log, printable
 
 PAUSE_S = 0.2
 CALL_CHARACTERS = 256 << 10
-LAST_WORDS_S = 5
 WAIT_S = 10
 
 
@@ -78,16 +77,12 @@ class Writer:
             notify(self._loop, self._start)
 
     async def finish(self) -> None:
-        """Waits briefly for the last text, since the server takes none after a success."""
+        """Waits for the last text through any outage, since the server takes none after an ack."""
         self._is_closed = True
         self._has_ended.set()
         self._start()
-        if sender := self._sender:
-            try:
-                if not (await asyncio.wait([sender], timeout=LAST_WORDS_S))[0]:
-                    self._give_up("the server has not answered in time")
-            finally:
-                sender.cancel()
+        if self._sender:
+            await self._sender
 
     def _start(self) -> None:
         if self._unsent and (not self._sender or self._sender.done()):
@@ -116,7 +111,9 @@ class Writer:
                 fields = {"from": self._sent_bytes, "text": text}
                 await self._channel.write_output(self._message, fields)
             except Error as error:
-                self._warn(str(error))
+                log.warning(
+                    "some output of job %s is not kept: %s", self._message.message_id, error
+                )
                 return await self._send_tail(text)
             self._sent_bytes += len(text.encode())
             if self._spool:
@@ -137,14 +134,6 @@ class Writer:
         with contextlib.suppress(Error):
             fields = {"from": self._sent_bytes, "text": text, "tail": True}
             await self._channel.write_output(self._message, fields)
-
-    def _give_up(self, reason: str) -> None:
-        with self._lock:
-            self._is_closed, self._unsent = True, []
-        self._warn(reason)
-
-    def _warn(self, reason: str) -> None:
-        log.warning("some output of job %s is not kept: %s", self._message.message_id, reason)
 
 
 async def read(channel: Channel, id: str, follows: bool, after: str) -> AsyncGenerator[Output]:

@@ -240,9 +240,11 @@ class Worker:
                 has_slot = False
                 self._free_slot(feed)
 
-        if outcome[0] == "ack" and self._asks_for_next(feed):
+        # The outcome of a job with output first waits for the last text.
+        is_prompt_ack = outcome[0] == "ack" and not attempt.delivery.output
+        if is_prompt_ack and self._asks_for_next(feed):
             has_slot, first_try = False, self._next_jobs[feed]
-        elif outcome[0] == "ack" and self._unanswered < self._concurrency:
+        elif is_prompt_ack and self._unanswered < self._concurrency:
             # The next receive need not wait for the disk. The ack is still written first.
             self.loop.call_soon(release)
         elif self._unanswered < self._concurrency + SLOW_OUTCOMES_MAX:

@@ -28,9 +28,8 @@ export class OutputRelay implements OutputSink {
     else this.#timer ??= setTimeout(() => this.#flush(), WINDOW_MS);
   }
 
-  finish(): Promise<void> {
+  finish(): void {
     this.#flush();
-    return Promise.resolve();
   }
 
   /** Beyond the limit, text goes only while the event loop turns, so that no messages pile up. */

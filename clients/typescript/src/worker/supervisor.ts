@@ -116,7 +116,7 @@ export class Supervisor implements Runner {
     };
     send(child, { waybill: "job", queue: this.sources.indexOf(source), message });
     const outcome = await new Promise<Outcome | undefined>((resolve) => (child.resolve = resolve));
-    if (output) await output.finish();
+    output?.finish();
     return outcome;
   }
 

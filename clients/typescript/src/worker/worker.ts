@@ -2,6 +2,7 @@ import { once, setMaxListeners } from "node:events";
 import { outcomeOfStop, type ServedQueue, type Source } from "../delivery.js";
 import { isQueueMissing, Rejected, Stopped, WaybillError } from "../errors.js";
 import { randomId } from "../message.js";
+import { lastWordsOf } from "../output.js";
 import type { RemoteQueue } from "../remote-queue.js";
 import { newReports, type Outcome, settle } from "../reports.js";
 import { keepDeclared } from "../schedule.js";
@@ -387,14 +388,15 @@ export class Worker {
     if (attempt) this.#begunJobs++;
     try {
       const outcome = attempt ? await attempt.run() : outcomeOfUnbegun(earlyStop);
-      if (outcome?.[0] === "ack") {
+      const lastWords = lastWordsOf(message);
+      if (outcome?.[0] === "ack" && !lastWords) {
         // Several sessions take turns at the slots, so none may keep them.
         if (this.#groups.length === 1) this.#next.keep(message);
         this.#lastAck = this.#report(job, outcome);
       } else if (outcome) {
         // The server should know of a failure before it chooses this worker's next job.
         await atMost(REPORT_WAIT_MS, this.#report(job, outcome));
-      }
+      } else await lastWords;
     } catch (error) {
       this.#fail(error);
     }

@@ -424,7 +424,7 @@ def output(trial):
 
 @case
 def endless_output(trial):
-    """Long text keeps its start and its end. Neither it nor a silent server costs the job."""
+    """Long text keeps its start and its end. It does not cost the job."""
     trial.create()
     text = "x😀" * 100_000
     job = trial.send(*["write"] * 13, "wait", value=text)
@@ -440,9 +440,21 @@ def endless_output(trial):
     is_cut_at_limit = found == f"[1]{start}…{tail}"
     assert is_cut_at_limit
 
+
+@case
+def last_words(trial):
+    """An outcome waits for its job's text as long as it takes, and the next job need not."""
+    trial.create()
     fault = trial.proxy.plan("delay", "/output")
-    assert trial.result(trial.send("write", value="unanswered")) == "unanswered"
-    assert fault.has_struck
+    job = trial.send("write", value="last")
+    trial.work()
+    trial.until("the text is on its way", lambda: fault.has_struck)
+    until = time.monotonic() + 5.5
+    assert trial.result(trial.send(value="next")) == "next"
+    time.sleep(max(until - time.monotonic(), 0))
+    assert trial.group(f"jobs/{job}")["state"] == "running"
+    fault.release.set()
+    assert trial.result(job) == "last"
 
 
 @case

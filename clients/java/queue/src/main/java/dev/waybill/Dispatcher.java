@@ -253,13 +253,22 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
   }
 
   private void process(Job job) throws InterruptedException {
+    Future<?> lastWords = null;
     try {
       Outcome outcome = Attempt.run(job);
-      job.output.finish();
+      if (outcome != null) {
+        unconfirmed.add(job);
+      }
+      lastWords = job.output.close();
+      if (lastWords != null) {
+        // A broker that is down must not keep the worker from the jobs of the others.
+        slots.addUnsettled(1);
+        Threads.after(REPORT_WAIT_MS, () -> slots.release(job));
+        job.output.await(lastWords);
+      }
       if (outcome == null) {
         return;
       }
-      unconfirmed.add(job);
       if (outcome.isAck()) {
         lastAck = report(job, outcome);
       } else {
@@ -270,6 +279,9 @@ final class Dispatcher implements Session.Owner, NextJobs.Intake {
       // The thread's next job must not log as this one's user or tenant.
       MDC.clear();
       slots.release(job);
+      if (lastWords != null) {
+        slots.addUnsettled(-1);
+      }
     }
   }
 

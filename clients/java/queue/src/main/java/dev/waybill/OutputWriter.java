@@ -5,8 +5,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 
 /**
  * Collects the text of one delivery, and sends it on a thread of its own. Once the server has
@@ -15,7 +13,6 @@ import java.util.concurrent.TimeoutException;
 final class OutputWriter {
   private static final long PAUSE_MS = 200;
   private static final int CALL_CHARACTERS = 256 << 10;
-  private static final long LAST_WORDS_MS = 5000;
 
   /** With this much, the server reaches its limit, and records the gap itself. */
   private static final int START_CHARACTERS = (4 << 20) + 4;
@@ -52,25 +49,22 @@ final class OutputWriter {
     }
   }
 
-  /** Waits briefly for the last text, since the server takes none after a success. */
-  void finish() throws InterruptedException {
-    Future<?> last = close();
-    if (last == null) {
-      return;
-    }
-    try {
-      last.get(LAST_WORDS_MS, TimeUnit.MILLISECONDS);
-    } catch (ExecutionException | TimeoutException error) {
-      giveUp(error);
-    } finally {
-      last.cancel(true);
-    }
-  }
-
-  private synchronized Future<?> close() {
+  /** Ends the text. Returns the sender of its rest, or null if the server has all of it. */
+  synchronized Future<?> close() {
     isClosed = true;
     notifyAll();
     return sender;
+  }
+
+  /** Waits for that sender through any outage, since the server takes no text after a success. */
+  void await(Future<?> last) throws InterruptedException {
+    try {
+      last.get();
+    } catch (ExecutionException error) {
+      warn(error);
+    } finally {
+      last.cancel(true);
+    }
   }
 
   /** Drops what the server would refuse, if that is more than {@code slack} characters. */
@@ -147,12 +141,6 @@ final class OutputWriter {
     if (!isClosed && unsent.length() < CALL_CHARACTERS) {
       wait(PAUSE_MS);
     }
-  }
-
-  private synchronized void giveUp(Exception cause) {
-    isClosed = true;
-    unsent.setLength(0);
-    warn(cause);
   }
 
   private void warn(Exception cause) {
