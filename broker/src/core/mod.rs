@@ -87,6 +87,7 @@ pub use workers::ExpiredWorker;
 /// 5. redrive marks
 /// 6. queue counters, by topic id and then queue
 /// 7. the lite topics of a parent, then the state of one lite group
+/// 8. the table of pinned output
 ///
 /// The lock of the stall watches, or that of the account of output, comes before all of them.
 ///

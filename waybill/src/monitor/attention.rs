@@ -187,8 +187,9 @@ fn check_bounds(readings: &[Reading], notices: &mut Vec<Notice>) {
     for (topic, summaries) in full {
         let brokers = Vec::from_iter(summaries.iter().map(|summary| summary.broker_name.as_str()));
         let title = format!("{topic} is full on {}", brokers.join(", "));
-        let reason = "It refuses sends at its bound, or the administrator's ceiling, on unfinished \
-                      jobs. Let its workers catch up, cancel jobs, or raise that limit.";
+        let reason = "It refuses sends at its bound on unfinished jobs, or at the administrator's \
+                      ceiling on all that it keeps. Let its workers catch up, cancel or dismiss \
+                      jobs, or raise that limit.";
         // The page of a job queue shows the notices of its group.
         let mut groups = summaries.iter().flat_map(|summary| &summary.groups);
         let group = groups.find(|row| row.group == *topic).map(|row| row.group.clone());

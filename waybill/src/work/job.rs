@@ -175,7 +175,12 @@ impl JobContext {
         sleep(ABORTED_LIMIT).await;
     }
 
-    async fn report(&self, delivery: &Delivery, ending: Ending, kept: Option<KeptOutput>) -> JobResult {
+    async fn report(
+        &self,
+        delivery: &Delivery,
+        ending: Ending,
+        kept: Option<KeptOutput>,
+    ) -> JobResult {
         let trouble = ending.trouble;
         let text_and_outcome = async {
             if let Some(kept) = kept {

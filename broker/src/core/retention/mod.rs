@@ -8,7 +8,7 @@
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `pins`, `failed`, `awaited`: the queued messages, dead letters and results to keep
 //! - `ids`: the chosen ids of jobs whose results are dropped early
-//! - `output`: the space for the text that jobs write
+//! - `output`: the text that jobs write, which stays as long as they do
 //! - `lanes`: waiting jobs that would pin the finished ones after them
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
@@ -87,10 +87,16 @@ pub struct Retainer {
     state: Arc<State>,
     append: Arc<Appender>,
     settle: Arc<Settler>,
+    output: output::Progress,
 }
 
 impl Retainer {
     pub(super) fn new(state: &Arc<State>, append: &Arc<Appender>, settle: &Arc<Settler>) -> Self {
-        Self { state: Arc::clone(state), append: Arc::clone(append), settle: Arc::clone(settle) }
+        Self {
+            state: Arc::clone(state),
+            append: Arc::clone(append),
+            settle: Arc::clone(settle),
+            output: output::Progress::default(),
+        }
     }
 }

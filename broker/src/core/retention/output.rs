@@ -1,31 +1,40 @@
-//! The space in the log that the output of jobs may take.
+//! Keeps the output of a job for as long as the job is unfinished or failed.
+//!
+//! The output of the jobs that have ended last is pinned too, within a small space that all queues
+//! share evenly. So it survives another queue's flood, and a long job's end does not erase it.
+//!
+//! - `load`: finds the pinned chunks after a start
+//! - `review`: follows their jobs
+//! - `surplus`: the ended jobs that give way; pure
 
+mod load;
+mod review;
+mod surplus;
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
 use waybill_store::StoreError;
 
 use super::space::log_bytes;
 use super::{Retainer, policy};
 
-/// The output of all jobs may take this part of the log's space limit.
-const SHARE_DIVISOR: u64 = 8;
+/// The output of unfinished and failed jobs may take this part of the log's space limit.
+const SPACE_DIVISOR: u64 = 8;
 
-/// The space for output, in bytes.
-#[derive(Debug, Clone, Copy, Default)]
-pub(in crate::core) struct OutputSpace {
-    /// What all stored output may take.
-    pub(in crate::core) share: u64,
-    /// What may be added now.
-    pub(in crate::core) room: u64,
+/// What this core has done about output so far.
+#[derive(Default)]
+pub(super) struct Progress {
+    loaded: OnceCell<()>,
+    review_at: Mutex<Option<Instant>>,
 }
 
 impl Retainer {
-    pub(in crate::core) fn output_space(&self) -> Result<OutputSpace, StoreError> {
-        let store = &self.state.store;
+    /// Returns the bytes that the output of all unfinished and failed jobs may take.
+    pub(in crate::core) fn output_space(&self) -> Result<u64, StoreError> {
         let disk = self.disk_facts()?;
-        let bytes = log_bytes(&store.segments());
+        let bytes = log_bytes(&self.state.store.segments());
         let limit = disk.log_limit(policy(self), bytes).bytes;
-        let disk_bytes = disk.usage.map_or(u64::MAX, |usage| usage.total);
-        let share = limit.min(disk_bytes) / SHARE_DIVISOR;
-        let room = if self.append.lacks_space() { 0 } else { share };
-        Ok(OutputSpace { share, room })
+        Ok(limit.min(disk.usage.map_or(u64::MAX, |usage| usage.total)) / SPACE_DIVISOR)
     }
 }

@@ -131,6 +131,8 @@ impl Retention<'_> {
             retainer.append.forget_cancelled_delayed(u64::MAX).await?;
         }
         let uptime = self.uptime(retainer);
+        let is_full = self.report().pinned > 0 || retainer.is_volume_full();
+        retainer.review_output(&uptime, is_full).await?;
         let space = divide(self.measure(policy, &uptime).await?, policy, uptime.now());
         {
             let mut state = self.state.lock();

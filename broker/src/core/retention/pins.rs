@@ -5,6 +5,7 @@ use super::{Retainer, policy};
 use crate::core::ledger::Lease;
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::join::JOIN_TOPIC;
+use crate::rows::output::OUTPUT_TOPIC;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Pins, QueueKey, StoreError};
 
@@ -99,6 +100,9 @@ impl Retainer {
     pub(super) fn pins_of(&self, topic: &TopicInfo, keep: PinScope) -> Pins {
         if topic.config.topic_name == JOIN_TOPIC {
             return self.state.join_pins(topic.id);
+        }
+        if topic.config.topic_name == OUTPUT_TOPIC {
+            return self.state.output_pins(topic.id);
         }
         let mut pins = Pins::new();
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);

@@ -24,6 +24,7 @@ use crate::error::BrokerError;
 use crate::rows::cancellations::{CANCELLATION, key_text};
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
+use crate::rows::output::FIRST_OUTPUT;
 use waybill_store::KeyHash;
 
 /// The end of a job.
@@ -130,6 +131,11 @@ impl Settler {
             && let Ok(copy) = StoredMessage::decode(&mut end.payload.clone())
         {
             properties::add(&mut raw, results::BORN_AT, number.format(copy.born_timestamp));
+        }
+        // A result can outlive the output, whose readers must then see a gap.
+        if let Some(pop_time_ms) = self.state.end_output(topic, (&job_id, &end.payload), end.state)
+        {
+            properties::add(&mut raw, FIRST_OUTPUT, number.format(pop_time_ms));
         }
         add_if_it_fits(&mut raw, results::STARTED_AT, started);
         add_if_it_fits(&mut raw, CANCELLATION, &key_text(&end.cancellation));

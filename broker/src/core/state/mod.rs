@@ -18,6 +18,7 @@
 //! - `notes`, `undue`, `journal`, `group_copies`, `first_stored`: facts about single messages
 //! - `keeping`: the messages that stay until they are finished
 //! - `joins`: the jobs that wait for their children
+//! - `output`: the jobs whose output is pinned
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
 
@@ -59,6 +60,7 @@ pub(crate) mod members;
 pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
+pub(crate) mod output;
 mod pools;
 pub(crate) mod positions;
 pub(crate) mod queues;
@@ -126,6 +128,7 @@ pub struct State {
     pub(super) notes: AllNotes,
     pub(super) cancelled_delays: undue::CancelledDelays,
     pub(super) joins: joins::Joins,
+    pub(super) output: Mutex<output::OutputTable>,
     pub(super) suspects: Suspects,
     /// `maxRetryingMessages` while it is reached, and otherwise 0.
     retry_backlog: AtomicU32,
@@ -173,6 +176,7 @@ impl State {
             journal: Journal::new(lease_clock.now()),
             function_budget: function_table::FunctionBudget::default(),
             redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
+            output: Mutex::new(output::OutputTable::load(&store)?),
             notes: AllNotes::default(),
             cancelled_delays: undue::CancelledDelays::default(),
             joins: joins::Joins::default(),

@@ -10,7 +10,7 @@ use super::*;
 use crate::transfer::Pair;
 
 fn write_request(got: &Got, from: u64, text: &str) -> Command {
-    command(own::WRITE_OUTPUT, &[]).with_json(&OutputWrite {
+    command(own::WRITE_OUTPUT, &[("topic", &got.message.topic)]).with_json(&OutputWrite {
         queue_id: got.handle.queue_id.cast_unsigned(),
         offset: got.handle.offset.cast_unsigned(),
         pop_time: got.handle.pop_time,
@@ -42,10 +42,15 @@ async fn page(rig: &Rig, id: &str, after: OutputPosition, wait_ms: u64) -> Outpu
 
 /// Returns all output, with the attempt before each delivery and `…` for each gap.
 pub(crate) async fn read(rig: &Rig, id: &str) -> String {
+    read_in(rig, "t", id).await
+}
+
+pub(crate) async fn read_in(rig: &Rig, topic: &str, id: &str) -> String {
     let mut shown = String::new();
     let mut after = OutputPosition::default();
     loop {
-        let found = page(rig, id, after, 0).await;
+        let query = OutputQuery { message_id: id.to_owned(), after, ..OutputQuery::default() };
+        let found: OutputPage = rig.ok(query.request("g", topic)).await.json().unwrap();
         for part in found.parts {
             if part.is_first {
                 shown += &format!("[{}]", part.attempt);

@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 1_024;
 /// Every search by key also reads this one. No key has a space.
 pub(crate) const MANY_KEYS: &str = " ";
 /// The bits that ids and keys do without. A collision only costs the read of a message.
-pub(super) const SPARED_BITS: u32 = 16;
+pub(crate) const SPARED_BITS: u32 = 16;
 
 /// One entry of the index. Its scope gives `key` and `value` their meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -25,9 +25,9 @@ use crate::output::{self, Format};
 
 /// More workers would push the counts off the screen.
 const WORKERS_SHOWN: usize = 20;
-const AT_BOUND: &str = "the queue is full: a broker refuses sends at the bound, or the \
-    administrator's ceiling, on unfinished jobs. Let the workers catch up, cancel jobs, or raise \
-    that limit";
+const AT_BOUND: &str = "the queue is full: a broker refuses sends at the bound on unfinished jobs, \
+    or at the administrator's ceiling on all that it keeps. Let the workers catch up, cancel or \
+    dismiss jobs, or raise that limit";
 const LACKS_SPACE: &str = "the queue is full: a broker refuses sends because its log is at its \
     limit. Let the workers catch up, cancel jobs, or give the log more space";
 

@@ -1,4 +1,4 @@
-//! Finds the bounds on a topic's unfinished jobs: its own, or else the broker's, up to a ceiling.
+//! Finds the bounds on a topic's unfinished jobs, and the ceilings on all that it keeps.
 
 use waybill_protocol::group_settings::Setting;
 use waybill_protocol::internal::job_queue::is_queue_topic;
@@ -11,6 +11,9 @@ use crate::core::append::Appender;
 use crate::core::state::lite;
 use crate::rows::topic::TopicInfo;
 
+/// Output may take this part of a ceiling, so that it never stops the sends by itself.
+const OUTPUT_DIVISOR: u64 = 2;
+
 impl TopicUsage {
     /// Returns the refusal that somebody has to act on.
     ///
@@ -22,6 +25,7 @@ impl TopicUsage {
 }
 
 impl Appender {
+    /// Returns the topic's own bounds, or else the broker's, up to the ceilings.
     #[inline]
     pub(super) fn bounds(&self, topic: &TopicInfo) -> Usage {
         let config = self.state.config.load();
@@ -51,6 +55,12 @@ impl Appender {
         let (jobs, bytes) = self.state.config.load().ceilings(&topic.config.topic_name);
         let or_unbounded = |ceiling| if ceiling == 0 { u64::MAX } else { ceiling };
         Usage { jobs: or_unbounded(jobs), bytes: or_unbounded(bytes) }
+    }
+
+    /// Returns the bytes that the ceiling leaves to the output of a topic's jobs.
+    pub(in crate::core) fn output_ceiling(&self, topic: u32) -> u64 {
+        let topic = self.state.catalog.topic_by_id(topic);
+        topic.map_or(u64::MAX, |topic| self.ceilings(&topic).bytes / OUTPUT_DIVISOR)
     }
 
     #[inline(never)]

@@ -49,7 +49,7 @@ struct Scans {
     /// The delayed jobs that a group wants, and those that all have cancelled.
     delayed: Option<Scan<(Usage, u64)>>,
     /// The dead letters and results that stay for a time of their own.
-    failed: Option<Scan<u64>>,
+    failed: Option<Scan<Usage>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -87,9 +87,8 @@ impl Appender {
             scans.delayed = Some(scanner.finish(found));
         }
         if is_due(scans.failed, urgency) {
-            let found = scanner.failed_bytes().await?
-                + scanner.result_bytes().await?
-                + self.unread_end_bytes(topic);
+            let mut found = scanner.failed().await?.plus(scanner.kept_results().await?);
+            found.bytes += self.unread_end_bytes(topic);
             scans.failed = Some(scanner.finish(found));
         }
         let queued = scanner.queued().await?;
@@ -97,10 +96,10 @@ impl Appender {
         let (delayed, cancelled) = scans.delayed.map(|scan| scan.found).unwrap_or_default();
         let unfinished =
             queued.unfinished.plus(delayed.scaled_to(parked.saturating_sub(cancelled)));
-        let ended_bytes = queued.ended_bytes
-            + scans.failed.map_or(0, |scan| scan.found)
-            + self.state.joins.lock().bytes_of(topic.id);
-        meter.tally.lock().adopt(Measurement { unfinished, ended_bytes, ..queued }, seen);
+        let mut kept = scans.failed.map(|scan| scan.found).unwrap_or_default();
+        kept.bytes += self.state.joins.lock().bytes_of(topic.id);
+        kept.bytes += self.state.output.lock().bytes_of(topic.id);
+        meter.tally.lock().adopt(Measurement { unfinished, kept, ..queued }, seen);
         Ok(())
     }
 
@@ -139,7 +138,7 @@ impl Scanner<'_> {
             for of in &readers {
                 let own = self.of_group(of, key, min..end).await?;
                 unfinished = unfinished.at_least(own.unfinished);
-                pinned = u64::max(pinned, own.unfinished.bytes + own.ended_bytes);
+                pinned = u64::max(pinned, own.unfinished.bytes + own.passed_bytes);
             }
             if is_parent(self.topic)
                 && let Some(first) = self.state.first_kept(self.topic, queue)
@@ -147,7 +146,7 @@ impl Scanner<'_> {
                 pinned = pinned.max(self.estimate_bytes(key, first.max(min)..end).await?);
             }
             all.unfinished = all.unfinished.plus(unfinished);
-            all.ended_bytes += pinned.saturating_sub(unfinished.bytes);
+            all.passed_bytes += pinned.saturating_sub(unfinished.bytes);
             if self.state.store.table_bytes_left().is_some() {
                 all.stored_bytes += self.estimate_bytes(key, min..end).await?;
             }
@@ -189,25 +188,27 @@ impl Scanner<'_> {
         let passed = self.sum(key, first..next, is_wanted).await?;
         let waiting = passed.scaled_to(in_lanes.min(passed.jobs));
         let unfinished = open.plus(unread).plus(waiting);
-        Ok(Measurement { unfinished, ended_bytes: passed.minus(waiting).bytes, stored_bytes: 0 })
+        let passed_bytes = passed.minus(waiting).bytes;
+        Ok(Measurement { unfinished, passed_bytes, ..Measurement::default() })
     }
 
-    /// Returns the size of the dead letters that the topic's groups pin.
-    async fn failed_bytes(&mut self) -> Result<u64, StoreError> {
-        let (state, mut bytes) = (self.state, 0);
+    /// Returns the dead letters that the topic's groups pin.
+    async fn failed(&mut self) -> Result<Usage, StoreError> {
+        let (state, mut failed) = (self.state, Usage::default());
         for of in state.keeping_groups(self.topic.id) {
             let Some(letters) = state.catalog.topic(&dlq_topic(&of.group_name)) else { continue };
             let Some(kept) = state.kept_letters(&letters, 0) else { continue };
             let key = QueueKey { topic: letters.id, queue: 0 };
-            bytes += self.sum_of(key, &state.redrive_marks.open_among(key, kept)).await?.bytes;
+            let open = state.redrive_marks.open_among(key, kept);
+            failed = failed.plus(self.sum_of(key, &open).await?);
         }
-        Ok(bytes)
+        Ok(failed)
     }
 
-    /// Estimates the size of the results that the topic's groups pin.
-    async fn result_bytes(&mut self) -> Result<u64, StoreError> {
+    /// Counts the results that the topic's groups pin, and estimates their size.
+    async fn kept_results(&mut self) -> Result<Usage, StoreError> {
         let state = self.state;
-        let mut bytes = 0;
+        let mut kept = Usage::default();
         for of in state.keeping_groups(self.topic.id) {
             let Some(group) = state.catalog.group(&of.group_name) else { continue };
             let Some(keep_ms) = KEEP_RESULTS.number(&group.config.attributes) else { continue };
@@ -217,9 +218,11 @@ impl Scanner<'_> {
             let key = QueueKey { topic: topic.id, queue: 0 };
             let since_ms = state.date().saturating_sub(keep_ms);
             let first = state.first_after(key, |stored_ms| stored_ms < since_ms)?;
-            bytes += self.estimate_bytes(key, first..state.store.bounds(key).1).await?;
+            let end = state.store.bounds(key).1;
+            let bytes = self.estimate_bytes(key, first..end).await?;
+            kept = kept.plus(Usage { jobs: end.saturating_sub(first), bytes });
         }
-        Ok(bytes)
+        Ok(kept)
     }
 
     /// Reads the timer's rows until it has found `count` of this topic.

@@ -106,7 +106,8 @@ impl Appender {
             let admitted = meter.tally.lock().admit(sent, depth, &limits);
             admitted.map_err(|refusal| {
                 let remedy = || self.holder_of(topic, refusal).remedy;
-                explain(refusal, topic, &limits, self.ceilings(topic), remedy)
+                let account = meter.tally.lock().account();
+                explain(refusal, topic, &limits, account, remedy)
             })?;
             reservation = Some(Box::new(Reservation(meter, sent)));
         }
@@ -168,8 +169,13 @@ impl Appender {
         let applies = |left: &u64| *left > 0 && !topic.config.topic_name.starts_with('%');
         let table_left = self.state.store.table_bytes_left().filter(applies);
         let keeps_unfinished = topic.config.keeps_unfinished();
-        let mut limits =
-            Limits { bounds: self.bounds(topic), share: None, keeps_unfinished, table_left };
+        let mut limits = Limits {
+            bounds: self.bounds(topic),
+            ceilings: self.ceilings(topic),
+            share: None,
+            keeps_unfinished,
+            table_left,
+        };
         if self.shares_full_log(topic) {
             let topics = self.state.catalog.topic_count() as u64;
             limits.share = self.admission.space.lock().share(topics);
@@ -246,9 +252,10 @@ fn explain(
     refusal: Refusal,
     topic: &TopicInfo,
     limits: &Limits,
-    ceilings: Usage,
+    account: Usage,
     remedy: impl FnOnce() -> String,
 ) -> BrokerError {
+    let ceilings = limits.ceilings;
     let name = &topic.config.topic_name;
     let kind = if is_queue_topic(&topic.config.attributes) { "queue" } else { "topic" };
     let at_bound = |bound: u64, unit: &str, option: &str| {
@@ -261,15 +268,16 @@ fn explain(
     };
     let at_ceiling = |ceiling: u64, unit: &str, key: &str| {
         format!(
-            "{kind} {name} has reached the ceiling of {ceiling} unfinished {unit} on this broker; \
-             let its workers catch up, cancel jobs, or ask the administrator to raise {key}"
+            "{kind} {name} has reached the ceiling of {ceiling} {unit} on this broker, with its \
+             unfinished and failed jobs, kept results and output; let its workers catch up, cancel \
+             or dismiss jobs, or ask the administrator to raise {key}"
         )
     };
     BrokerError::TopicFull(match refusal {
-        Refusal::Jobs if limits.bounds.jobs == ceilings.jobs => {
+        Refusal::Jobs if account.jobs >= ceilings.jobs => {
             at_ceiling(ceilings.jobs, "jobs", "topicUnfinishedCeiling")
         }
-        Refusal::Bytes if limits.bounds.bytes == ceilings.bytes => {
+        Refusal::Bytes if account.bytes >= ceilings.bytes => {
             at_ceiling(ceilings.bytes, "bytes", "topicUnfinishedBytesCeiling")
         }
         Refusal::Jobs => at_bound(limits.bounds.jobs, "jobs", MAX_JOBS.option),

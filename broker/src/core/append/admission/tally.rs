@@ -51,8 +51,10 @@ impl Usage {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Measurement {
     pub(super) unfinished: Usage,
-    /// The ended jobs that it pins: dead letters, and jobs behind an unfinished one.
-    pub(super) ended_bytes: u64,
+    /// What it keeps beside them: failed jobs, kept results, and the bytes of joins and output.
+    pub(super) kept: Usage,
+    /// The finished jobs behind an unfinished one, which stay only until space is needed.
+    pub(super) passed_bytes: u64,
     /// An estimate for all its messages, finished or not. It is made only for a full table.
     pub(super) stored_bytes: u64,
 }
@@ -60,7 +62,10 @@ pub(super) struct Measurement {
 /// The limits that apply to a topic now.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
+    /// For its unfinished jobs.
     pub(super) bounds: Usage,
+    /// For those and all else that it keeps.
+    pub(super) ceilings: Usage,
     pub(super) share: Option<Share>,
     /// Whether unfinished jobs count against the share. If not, retention drops them.
     pub(super) keeps_unfinished: bool,
@@ -109,8 +114,17 @@ impl Tally {
         self.measured.unwrap_or_default().unfinished.plus(self.added)
     }
 
+    fn kept(&self) -> Usage {
+        self.measured.unwrap_or_default().kept
+    }
+
+    /// Returns all that the topic keeps, to which its ceilings apply.
+    pub(super) fn account(&self) -> Usage {
+        self.unfinished().plus(self.kept())
+    }
+
     fn ended_bytes(&self) -> u64 {
-        self.measured.unwrap_or_default().ended_bytes
+        self.kept().bytes + self.measured.unwrap_or_default().passed_bytes
     }
 
     pub(super) fn refusal(&self, limits: &Limits) -> Option<Refusal> {
@@ -124,10 +138,11 @@ impl Tally {
             .is_some_and(|left| stored.max(bytes + self.ended_bytes()) >= left)
         {
             Some(Refusal::Table)
-        } else if bytes >= limits.bounds.bytes {
+        } else if bytes >= limits.bounds.bytes || self.account().bytes >= limits.ceilings.bytes {
             Some(Refusal::Bytes)
         } else {
-            (jobs >= limits.bounds.jobs).then_some(Refusal::Jobs)
+            (jobs >= limits.bounds.jobs || self.account().jobs >= limits.ceilings.jobs)
+                .then_some(Refusal::Jobs)
         }
     }
 
@@ -154,7 +169,11 @@ impl Tally {
         Ok(())
     }
 
-    fn headroom(&self, Limits { bounds, share, table_left, .. }: &Limits) -> Usage {
+    fn headroom(&self, Limits { bounds, ceilings, share, table_left, .. }: &Limits) -> Usage {
+        // A child that fails gives its headroom back, and stays. That must end somewhere.
+        if self.kept().jobs >= ceilings.jobs || self.kept().bytes >= ceilings.bytes {
+            return Usage::default();
+        }
         let in_log = match share {
             // Children that stay pinned after their end would fill the disk.
             Some(share)

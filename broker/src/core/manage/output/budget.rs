@@ -7,16 +7,22 @@ use waybill_protocol::internal::output::{DELIVERY_BYTES_MAX, TAIL_BYTES_MAX};
 const SCARCE_DELIVERY_BYTES: u64 = 64 * 1024;
 /// All tails of a delivery may take this much, because a write whose response is lost is repeated.
 const ALL_TAILS_BYTES: u64 = 4 * TAIL_BYTES_MAX;
-const NO_SPACE: &str =
-    "the broker has no more space for output; write less, or grow its volume or logBytesMax";
-/// The records of gaps may exceed the share by this part of it.
-const GAPS_DIVISOR: u64 = 8;
+/// Whatever the others have, the queues may divide this part of the space evenly.
+const FLOOR_DIVISOR: u64 = 8;
+const NO_SPACE: &str = "the output of the queue's unfinished and failed jobs fills its share of \
+    the broker; dismiss failed jobs, write less, or grow the volume or logBytesMax";
 
-/// The state of a broker's space for output, in bytes.
+/// Returns the share of a queue: half of the space that the others leave, which have `others`.
+///
+/// So no number of queues that write without end can take the space of a quiet one.
+pub(super) fn share(space: u64, others: u64, queues: u64) -> u64 {
+    (space.saturating_sub(others) / 2).max(space / FLOOR_DIVISOR / queues.max(1))
+}
+
+/// The space of one queue for the output of its unfinished and failed jobs, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Budget {
     pub(super) share: u64,
-    pub(super) room: u64,
     pub(super) stored: u64,
 }
 
@@ -26,12 +32,12 @@ impl Budget {
         let is_scarce = self.stored > self.share / 2;
         let limit = if is_scarce { SCARCE_DELIVERY_BYTES } else { DELIVERY_BYTES_MAX };
         let of_delivery = limit.saturating_sub(from);
-        let of_broker = self.free_bytes();
-        let kept = start_of(text, of_delivery.min(of_broker));
+        let of_queue = self.free_bytes();
+        let kept = start_of(text, of_delivery.min(of_queue));
         if kept.len() == text.len() {
             return (kept, None);
         }
-        let reason = if is_scarce || of_broker < of_delivery {
+        let reason = if is_scarce || of_queue < of_delivery {
             NO_SPACE.to_owned()
         } else {
             format!("an attempt keeps {limit} bytes of output; write less, or store it elsewhere")
@@ -53,16 +59,7 @@ impl Budget {
     }
 
     fn free_bytes(self) -> u64 {
-        self.room.min(self.share.saturating_sub(self.stored))
-    }
-
-    pub(super) fn admits_gap(self) -> bool {
-        self.stored < self.share.saturating_add(self.share / GAPS_DIVISOR)
-    }
-
-    pub(super) fn spend(&mut self, bytes: u64) {
-        self.stored += bytes;
-        self.room = self.room.saturating_sub(bytes);
+        self.share.saturating_sub(self.stored)
     }
 }
 
@@ -82,7 +79,7 @@ fn end_of(text: &str, bytes: u64) -> &str {
 mod tests {
     use super::*;
 
-    const AMPLE: Budget = Budget { share: 1 << 30, room: 1 << 30, stored: 0 };
+    const AMPLE: Budget = Budget { share: 1 << 30, stored: 0 };
 
     #[test]
     fn the_limit_of_a_delivery_cuts_no_character() {
@@ -101,16 +98,16 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_keeps_its_end_within_the_space_of_delivery_and_broker() {
+    fn a_tail_keeps_its_end_within_the_space_of_delivery_and_queue() {
         assert_eq!(AMPLE.admit_tail(ALL_TAILS_BYTES - 2, "aéb").0, "b");
-        assert_eq!(Budget { room: 3, ..AMPLE }.admit_tail(0, "aéb").0, "éb");
+        assert_eq!(Budget { share: 3, ..AMPLE }.admit_tail(0, "aéb").0, "éb");
     }
 
     #[test]
-    fn without_room_only_the_gap_is_recorded() {
-        let full = Budget { room: 0, ..AMPLE };
-        assert_eq!(full.admit(0, "a line").0, "");
-        assert!(full.admits_gap());
-        assert!(!Budget { stored: 2 * AMPLE.share, ..AMPLE }.admits_gap());
+    fn floods_leave_a_share_to_every_queue() {
+        let space = 1 << 30;
+        let taken = (0..100).fold(0, |taken, _| taken + share(space, taken, 101));
+        assert!(taken <= space + space / FLOOR_DIVISOR);
+        assert!(share(space, taken, 101) > 1 << 20);
     }
 }

@@ -2,7 +2,8 @@
 //! that it can neither fail an outcome nor add to the cost of one.
 //!
 //! - `write`, `read`: the two requests
-//! - `moved`: both sides of a transfer
+//! - `stored`: finds and appends chunks
+//! - `moved`: the target's side of a transfer
 //! - `budget`: how much of a write is kept; pure
 //! - `owner`: tells jobs with one id apart; pure
 //! - `parts`: turns stored chunks into what a reader has not seen; pure
@@ -14,13 +15,8 @@ mod owner;
 mod parts;
 mod read;
 mod readers;
+mod stored;
 mod write;
-
-use waybill_store::{Entry, QueueKey};
-
-use super::Manager;
-use crate::error::BrokerError;
-use crate::rows::output::Chunk;
 
 /// The state of output, which is empty until a job writes.
 #[derive(Default)]
@@ -28,22 +24,4 @@ pub(super) struct Output {
     /// Locked before any ledger.
     account: tokio::sync::Mutex<write::Account>,
     readers: readers::Readers,
-}
-
-fn queue_of(topic: u32) -> QueueKey {
-    QueueKey { topic, queue: 0 }
-}
-
-impl Manager {
-    /// Reads a chunk, unless it is damaged or gone.
-    async fn chunk_at(
-        &self,
-        topic: u32,
-        offset: u64,
-    ) -> Result<Option<(Entry, Chunk)>, BrokerError> {
-        let Some(found) = self.state.job_message(topic, (0, offset)).await? else {
-            return Ok(None);
-        };
-        Ok(Chunk::decode(found.payload).map(|chunk| (found.entry, chunk)))
-    }
 }

@@ -3,7 +3,7 @@
 //! A write whose answer was lost is stored twice. The reader's position has the bytes that it has
 //! passed, so the broker needs no state to drop the repetition.
 
-use waybill_protocol::internal::output::{OutputPage, OutputPart};
+use waybill_protocol::internal::output::{OutputPage, OutputPart, OutputPosition};
 
 use crate::rows::output::Chunk;
 
@@ -37,6 +37,20 @@ pub(super) fn add(page: &mut OutputPage, offset: u64, chunk: &Chunk) {
             follows_gap,
             text: text.to_owned(),
             end: *position,
+        }),
+    }
+}
+
+/// Shows that text is gone between the reader's position `after` and the start of a page.
+pub(super) fn mark_loss(page: &mut OutputPage, after: OutputPosition, attempt: u32) {
+    match page.parts.first_mut() {
+        Some(first) => first.follows_gap = true,
+        None => page.parts.push(OutputPart {
+            attempt,
+            is_first: after.pop_time == 0,
+            follows_gap: true,
+            text: String::new(),
+            end: page.next,
         }),
     }
 }

@@ -5,15 +5,16 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::internal::output::{OutputPage, OutputQuery};
 use waybill_protocol::job::{JobName, JobState, JobStatus};
-use waybill_store::KeyHash;
+use waybill_protocol::message::properties;
 
 use super::owner::Owner;
-use super::{parts, queue_of};
+use super::parts;
 use crate::core::inspect::job_status::StatusQuery;
 use crate::core::inspect::members::ClientDirectory;
 use crate::core::manage::Manager;
+use crate::core::state::output::queue_of;
 use crate::error::BrokerError;
-use crate::rows::output::{self, JOB, OUTPUT_TOPIC};
+use crate::rows::output::{self, FIRST_OUTPUT, OUTPUT_TOPIC};
 
 /// The most chunks of a page.
 const PAGE_CHUNKS: usize = 512;
@@ -76,7 +77,37 @@ impl Manager {
             cleanup = self.cleanup_time((group_id, topic_id), query, found.as_ref())?;
             page = self.output_page(&job, owner, query).await?;
         }
+        if let Some(found) = &found
+            && self.has_lost_output(group, (&job, found), query).await?
+        {
+            parts::mark_loss(&mut page, query.after, found.attempts);
+        }
         Ok(OutputPage { is_open: is_unfinished(&found) || !cleanup.is_zero(), ..page })
+    }
+
+    /// Returns whether an ended job has outlived the delivery's text with which a reader goes on.
+    ///
+    /// Within a delivery that is partly there, the chunks themselves show what is missing.
+    async fn has_lost_output(
+        &self,
+        group: &str,
+        (job, status): (&str, &JobStatus),
+        query: &OutputQuery,
+    ) -> Result<bool, BrokerError> {
+        let topic = self.state.catalog.topic(OUTPUT_TOPIC);
+        let min = topic.as_ref().map_or(0, |topic| self.state.store.bounds(queue_of(topic.id)).0);
+        // At 0, the output may have been lost at the broker from which the job has come.
+        if !status.state.has_ended() || query.after.offset >= min.max(1) {
+            return Ok(false);
+        }
+        let by_result = JobStatus { position: None, ..status.clone() };
+        let result = self.inspect.record_of(group, &by_result).await?;
+        let first = result
+            .and_then(|result| properties::get(&result.properties, FIRST_OUTPUT)?.parse().ok());
+        let Some(first_ms) = first else { return Ok(false) };
+        let Some(topic) = topic else { return Ok(true) };
+        let pop_time_ms = if query.after.pop_time == 0 { first_ms } else { query.after.pop_time };
+        Ok(self.start_of_delivery(topic.id, job, pop_time_ms).await?.is_none())
     }
 
     /// Returns the job's status at the end of the query's wait, if this broker has the job.
@@ -125,21 +156,20 @@ impl Manager {
     ) -> Result<OutputPage, BrokerError> {
         let mut page = OutputPage { next: query.after, ..OutputPage::default() };
         let Some(topic) = self.state.catalog.topic(OUTPUT_TOPIC) else { return Ok(page) };
-        let store = &self.state.store;
-        let queue = queue_of(topic.id);
-        let (_, stored_end) = store.bounds(queue);
+        let (_, stored_end) = self.state.store.bounds(queue_of(topic.id));
         // A position from before a restore may lie beyond the end.
         let mut unread = query.after.offset.min(stored_end)..stored_end;
         // The reader has followed its job here, and has seen the deliveries before that one.
         if query.after.offset == 0 && query.after.pop_time != 0 {
-            unread.start = self.start_of_delivery(topic.id, job, query.after.pop_time).await?;
+            unread.start =
+                self.start_of_delivery(topic.id, job, query.after.pop_time).await?.unwrap_or(0);
         }
         let max = if query.is_tail { TAIL_SEARCH_CHUNKS } else { PAGE_CHUNKS };
-        let (mut offsets, end) = store.key_offsets(queue, JOB, KeyHash::of(job), unread, max)?;
+        let (mut offsets, end) = self.chunk_offsets(topic.id, job, unread, max).await?;
         if query.is_tail {
             let earlier = offsets.len() - self.tail_length(topic.id, &offsets)?;
             if let Some(offset) = offsets.get(..earlier).and_then(<[u64]>::last) {
-                let before = self.chunk_at(topic.id, *offset).await?;
+                let before = self.state.chunk_at(topic.id, *offset).await?;
                 page.has_earlier = before
                     .is_none_or(|(entry, chunk)| owner.has_written(&chunk, entry.store_time_ms));
             }
@@ -151,7 +181,9 @@ impl Manager {
                 page.next.offset = offset;
                 return Ok(OutputPage { has_more: true, ..page });
             }
-            let Some((entry, chunk)) = self.chunk_at(topic.id, offset).await? else { continue };
+            let Some((entry, chunk)) = self.state.chunk_at(topic.id, offset).await? else {
+                continue;
+            };
             bytes += u64::from(entry.len);
             // A follower gets the rest of its delivery, even if a new job has taken the id since.
             let is_wanted = owner.has_written(&chunk, entry.store_time_ms)
@@ -165,21 +197,21 @@ impl Manager {
         Ok(OutputPage { has_more: end < stored_end, ..page })
     }
 
-    /// Returns the offset of a delivery's first chunk, or 0 if it has none.
+    /// Returns the offset of a delivery's first chunk.
     async fn start_of_delivery(
         &self,
         topic: u32,
         job: &str,
         pop_time_ms: i64,
-    ) -> Result<u64, BrokerError> {
+    ) -> Result<Option<u64>, BrokerError> {
         for entry in self.output_entries(job, 0).await? {
-            let found = self.chunk_at(topic, entry.offset).await?;
+            let found = self.state.chunk_at(topic, entry.offset).await?;
             if found.is_some_and(|(_, chunk)| chunk.pop_time_ms == pop_time_ms) {
-                return Ok(entry.offset);
+                return Ok(Some(entry.offset));
             }
             tokio::task::coop::consume_budget().await;
         }
-        Ok(0)
+        Ok(None)
     }
 
     /// Counts the last of these chunks that make one page.

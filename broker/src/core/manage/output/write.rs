@@ -2,28 +2,28 @@
 
 use std::collections::HashMap;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::warn;
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::internal::output::{OutputReceipt, OutputWrite, WRITE_BYTES_MAX};
 use waybill_protocol::message::StoredMessage;
-use waybill_store::{Admit, Batch, Commit, StoreError};
+use waybill_store::{Admit, StoreError};
 
-use super::budget::{Budget, start_of};
-use super::queue_of;
-use crate::core::append::send::{encode, own_message};
+use super::budget::{Budget, share, start_of};
 use crate::core::ends::Letter;
 use crate::core::manage::Manager;
 use crate::core::state::first_stored;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::output::{Standing, queue_of};
 use crate::error::BrokerError;
 use crate::rows::output::{self, Chunk, JOB, OUTPUT_TOPIC, Origin};
 
 /// The most text of one message, which fits into a write of the smallest log.
 const CHUNK_BYTES: u64 = 16 * 1024;
-/// The age at which a measurement of the space is repeated. Writes are deducted meanwhile.
+/// The age at which a measurement of the space is repeated.
 const MEASURED_MS: i64 = 1_000;
+/// A full log has this part of the usual space for output, so that small queues still write.
+const FULL_LOG_DIVISOR: u64 = 8;
 /// The number of deliveries whose bytes are counted. The count then begins anew.
 const WRITERS_MAX: usize = 16_384;
 /// The time after a cancel or a failure in which the job's last delivery may still write.
@@ -34,17 +34,15 @@ const LAST_WORDS_MS: i64 = 600_000;
 struct KeptBytes {
     start: u64,
     tails: u64,
+    /// The last chunk records a gap, so a further refusal needs none.
+    ends_in_gap: bool,
 }
 
 /// What the writers of output share.
 #[derive(Default)]
 pub(super) struct Account {
-    pub(super) budget: Budget,
-    measured_ms: Option<i64>,
-    /// The [`Chunk::total`] of the next chunk.
-    pub(super) total: u64,
-    /// The offset and the total of the oldest stored chunk, as last read.
-    oldest: Option<(u64, u64)>,
+    /// The time of the last measurement, and the space for all output that it has found.
+    space: Option<(i64, u64)>,
     /// The kept bytes by job and pop time, since a writer may state any position.
     kept: HashMap<(String, i64), KeptBytes>,
     refusals: LogLimiter,
@@ -54,6 +52,7 @@ impl Account {
     /// Returns the pieces of a write that are kept, and the reason if they are not all of it.
     fn admit<'a>(
         &mut self,
+        budget: Budget,
         job: &str,
         write: &'a OutputWrite,
     ) -> (Vec<(u64, &'a str)>, Option<String>) {
@@ -61,27 +60,24 @@ impl Account {
             self.kept.clear();
         }
         let earlier = self.kept.entry((job.to_owned(), write.pop_time)).or_default();
-        if write.is_tail {
-            let (kept, refusal) = self.budget.admit_tail(earlier.tails, &write.text);
-            earlier.tails += kept.len() as u64;
-            if !kept.is_empty() {
-                let from = write.from.saturating_add((write.text.len() - kept.len()) as u64);
-                return (split(from, kept), refusal);
-            }
-            return (self.with_gap(write.from, "", refusal.is_some()), refusal);
+        let (kept, refusal) = if write.is_tail {
+            budget.admit_tail(earlier.tails, &write.text)
+        } else {
+            budget.admit(write.from.max(earlier.start), &write.text)
+        };
+        let bytes = kept.len() as u64;
+        *(if write.is_tail { &mut earlier.tails } else { &mut earlier.start }) += bytes;
+        earlier.ends_in_gap &= kept.is_empty();
+        if write.is_tail && !kept.is_empty() {
+            let from = write.from.saturating_add(write.text.len() as u64 - bytes);
+            return (split(from, kept), refusal);
         }
-        let (kept, refusal) = self.budget.admit(write.from.max(earlier.start), &write.text);
-        earlier.start += kept.len() as u64;
-        (self.with_gap(write.from, kept, refusal.is_some()), refusal)
-    }
-
-    fn with_gap<'a>(&self, from: u64, kept: &'a str, is_cut: bool) -> Vec<(u64, &'a str)> {
-        let mut pieces = split(from, kept);
-        if is_cut && self.budget.admits_gap() {
+        let mut pieces = split(write.from, kept);
+        if refusal.is_some() && !std::mem::replace(&mut earlier.ends_in_gap, true) {
             // Readers skip all that a gap covers, and the tail may bring the refused text again.
-            pieces.push((from.saturating_add(kept.len() as u64 + 1), ""));
+            pieces.push((write.from.saturating_add(bytes + 1), ""));
         }
-        pieces
+        (pieces, refusal)
     }
 }
 
@@ -115,13 +111,11 @@ impl Manager {
         }
         let of = self.state.group_topic_by_name(group, topic)?.ok_or_else(too_late)?;
         self.with_attempt(&of, write, |_attempt| Ok(()))?;
-        match self.state.store.admit(Admit::Append) {
-            // The last space of a disk is for the ends of jobs.
-            Err(StoreError::DiskFull) => {
-                return Ok(OutputReceipt { refusal: Some("the broker's disk is full".to_owned()) });
-            }
-            admitted => admitted?,
-        }
+        let has_space = match self.state.store.admit(Admit::Append) {
+            // The last space of a disk is for the ends of jobs, and for the records of their gaps.
+            Err(StoreError::DiskFull) => self.state.store.admit(Admit::State).map(|()| false)?,
+            admitted => admitted.map(|()| true)?,
+        };
         let message = self.state.job_message(of.topic, (write.queue_id, write.offset)).await?;
         let mut message = message.ok_or_else(too_late)?;
         let stored = StoredMessage::decode(&mut message.payload).map_err(|_damage| too_late())?;
@@ -135,9 +129,11 @@ impl Manager {
         self.state.store.index_property(queue_of(output_topic), JOB);
 
         let mut account = self.output.account.lock().await;
-        self.measure_output(&mut account, output_topic).await?;
+        let budget =
+            if has_space { self.budget_of(&mut account, of.topic)? } else { Budget::default() };
+        let standing = Standing::Unfinished((write.queue_id, write.offset));
         let (last_commit, refusal) = self.with_attempt(&of, write, |attempt| {
-            let (pieces, refusal) = account.admit(&job, write);
+            let (pieces, refusal) = account.admit(budget, &job, write);
             let mut commit = None;
             for (from, text) in pieces {
                 let chunk = Chunk {
@@ -146,13 +142,14 @@ impl Manager {
                     pop_time_ms: write.pop_time,
                     attempt,
                     from,
-                    total: account.total,
                     text: text.to_owned(),
                 };
-                commit = Some(self.append_chunk(&mut account, output_topic, chunk)?);
+                commit = Some(self.append_chunk(output_topic, chunk, standing)?);
             }
             Ok((commit, refusal))
         })?;
+        let refusal = refusal
+            .map(|reason| if has_space { reason } else { "the broker's disk is full".to_owned() });
         if let Some(reason) = &refusal
             && account.refusals.record(Instant::now().into_std()).is_some()
         {
@@ -199,53 +196,23 @@ impl Manager {
         act(last.attempt)
     }
 
-    pub(super) fn append_chunk(
-        &self,
-        account: &mut Account,
-        topic: u32,
-        chunk: Chunk,
-    ) -> Result<Commit, BrokerError> {
-        let state = &self.state;
-        let properties = chunk.properties();
-        let body = Bytes::from(chunk.text);
-        let stored = own_message(OUTPUT_TOPIC, state.store_host(), state.date(), body, properties);
-        let message = encode(&stored)?;
-        account.total += message.payload.len() as u64;
-        account.budget.spend(message.payload.len() as u64);
-        let counter = state.topic_queues(topic).next_offset(0, &state.store);
-        let mut next = counter.lock();
-        let mut batch = Batch::new();
-        batch.append(queue_of(topic), *next, message.meta, &message.payload);
-        *next += 1;
-        Ok(state.store.submit(batch))
-    }
-
-    /// Renews the budget if it is old. The oldest and the newest chunk tell what is stored.
-    pub(super) async fn measure_output(
-        &self,
-        account: &mut Account,
-        topic: u32,
-    ) -> Result<(), BrokerError> {
+    fn budget_of(&self, account: &mut Account, topic: u32) -> Result<Budget, StoreError> {
         let now_ms = self.state.now();
-        if account.measured_ms.is_some_and(|then_ms| now_ms - then_ms < MEASURED_MS) {
-            return Ok(());
+        let mut space = match account.space {
+            Some((then_ms, space)) if now_ms - then_ms < MEASURED_MS => space,
+            _ => account.space.insert((now_ms, self.retention.output_space()?)).1,
+        };
+        if self.append.lacks_space() {
+            space /= FULL_LOG_DIVISOR;
         }
-        let (first, next) = self.state.store.bounds(queue_of(topic));
-        if account.measured_ms.is_none()
-            && first < next
-            && let Some((entry, newest)) = self.chunk_at(topic, next - 1).await?
-        {
-            account.total = newest.total + u64::from(entry.len);
-        }
-        if account.oldest.is_none_or(|(offset, _)| offset != first) {
-            let oldest = self.chunk_at(topic, first).await?;
-            account.oldest = oldest.map(|(_, chunk)| (first, chunk.total));
-        }
-        let stored = account.oldest.map_or(0, |(_, total)| account.total.saturating_sub(total));
-        let space = self.retention.output_space()?;
-        account.budget = Budget { share: space.share, room: space.room, stored };
-        account.measured_ms = Some(now_ms);
-        Ok(())
+        let queues = self.state.catalog.topic_count() as u64;
+        let ceiling = self.append.output_ceiling(topic);
+        let table = self.state.output.lock();
+        let stored = table.bytes_of(topic);
+        Ok(Budget {
+            share: share(space, table.total_bytes() - stored, queues).min(ceiling),
+            stored,
+        })
     }
 }
 

@@ -141,11 +141,11 @@ keys! {
     /// 0: no bound.
     topic_unfinished_bytes_max: u64 =
         "topicUnfinishedBytesMax", 0, Number(0, UNFINISHED_MAX), "bytes", Dynamic;
-    /// Unfinished messages at which a topic or job queue refuses sends, even if its own bound is
-    /// higher. 0: no ceiling.
+    /// Unfinished messages, dead letters and kept results at which a topic or job queue refuses
+    /// sends, even if its own bound is higher. 0: no ceiling.
     topic_unfinished_ceiling: u64 =
         "topicUnfinishedCeiling", 0, Number(0, UNFINISHED_MAX), "messages", Dynamic;
-    /// The same for the size of the unfinished messages. 0: no ceiling.
+    /// The same for their size, with that of the jobs' output. 0: no ceiling.
     topic_unfinished_bytes_ceiling: u64 =
         "topicUnfinishedBytesCeiling", 0, Number(0, UNFINISHED_MAX), "bytes", Dynamic;
     /// The topics and job queues that have no ceiling, separated by commas. A name that ends in `*`

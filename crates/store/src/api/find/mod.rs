@@ -8,7 +8,9 @@ use std::ops::Range;
 
 use super::Store;
 use crate::error::StoreError;
-use crate::keys::posting::{self, DEDUPLICATION, ID, KEY, LINKED_OFFSET, LINKED_QUEUE, MANY_KEYS};
+use crate::keys::posting::{
+    self, DEDUPLICATION, ID, KEY, KeyHash, LINKED_OFFSET, LINKED_QUEUE, MANY_KEYS,
+};
 use crate::keys::view::{Amount, Selection};
 use crate::log::record::{APPEND, APPEND_HEAD, COPY, PARK};
 use crate::rows::parked::ParkedMessage;
@@ -22,6 +24,8 @@ const LINKS_MAX: usize = 8;
 pub enum Lookup<'a> {
     /// Those with this producer-assigned id, in any topic.
     Id(&'a str),
+    /// The same, by the hash of the id.
+    HashedId(KeyHash),
     /// Those of a topic that have a key.
     Key {
         /// The topic's number.
@@ -84,6 +88,7 @@ impl Store {
         let select = |scope, key| Selection::of_key(scope, key, positions.clone());
         match lookup {
             Lookup::Id(id) => self.highest(select(ID, posting::id_hash(id)), max),
+            Lookup::HashedId(id) => self.highest(select(ID, id.0 >> posting::SPARED_BITS), max),
             Lookup::Key { topic, key } => {
                 let of = |key| self.highest(select(KEY, posting::key_hash(topic, key)), max);
                 let mut found = [of(key)?, of(MANY_KEYS)?].concat();
