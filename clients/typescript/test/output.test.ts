@@ -100,9 +100,9 @@ describe("output", { concurrency: 4 }, () => {
     assert.equal(await rest, "");
   });
 
-  it("costs its job nothing if the server lacks the call", async (t) => {
+  it("costs its job nothing if it is refused for good", async (t) => {
     const scene = await Scene.open(t, server);
-    scene.refusal = 404;
+    scene.refusal = 413;
     scene.refuses = ({ path }) => path.endsWith("/leases/output");
     const run = await scene.queue.job("talk", (_, job) => job.write("text")).send();
     scene.work();

@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from caller import Caller, Cluster, codes
 from harness import LIMIT_S, ports, servers
-from harness.command import WAYBILL, attempt, run
+from harness.command import WAYBILL, attempt, run, running
 from harness.servers import fetch
 from harness.waiting import until
 from test_homes import Homes
@@ -247,3 +247,22 @@ def test_the_end_of_what_a_program_prints_is_kept(
     done = attempt(WAYBILL, "job", "output", *at, "--id", name)
     is_cut_at_limits = done.stdout == whole[: 4 << 20] + whole[-(64 << 10) :]
     assert is_cut_at_limits and done.stderr.count("some output is missing") == 1
+
+
+def test_the_last_line_of_a_program_waits_out_an_outage(
+    stack: contextlib.ExitStack, folder: Path
+) -> None:
+    cluster = Cluster(stack, folder, **FIRST_USE)
+    queue, broker = JobQueue(cluster, "q"), cluster.brokers[0].server
+    name = queue.send()
+    at = ["--endpoint", queue.sidecar.address, "--queue", "q"]
+    script = f"echo first; until [ -e {folder}/down ]; do sleep 0.05; done; echo last"
+    with running(WAYBILL, "work", *at, "--keep-output", "--", "sh", "-c", script):
+        next(follow(queue, name))
+        broker.kill()
+        (folder / "down").touch()
+        time.sleep(6)
+        broker.start()
+        read = [WAYBILL, "job", "output", *at, "--id", name, "--follow"]
+        until("the sidecar has found the broker", lambda: attempt(*read).returncode == 0)
+        assert run(*read) == "first\nlast\n"
