@@ -1,25 +1,32 @@
 //! Keyspace `Group`: one row per group.
 //!
 //! - Key: the name, UTF-8.
-//! - Value: [`GroupInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
-//!   Versions that do not know the optional `resultsSinceMs` and `versions` ignore them.
+//! - Value: [`GroupInfo`] as JSON, `{"form":1,"id":u32,"createdMs":i64,"config":{…as on the wire}}`,
+//!   and optionally `resultsSinceMs` and `versions`. A row without `form` is converted when it is read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::internal::job_queue::{
-    CodeRecord, OwnSettings, Versions, held_tenants, is_queue_group,
-};
+use waybill_protocol::group_settings::KEEP_FAILED;
+use waybill_protocol::internal::job_queue::{OwnSettings, Versions, held_tenants, is_queue_group};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_store::KeyHash;
 
 use super::settings;
 
+/// The form of the rows that this release writes.
+pub(crate) const FORM: u8 = 1;
+/// What a job queue in a row without a form means by leaving out its time for failed jobs.
+const IMPLIED_KEEP_FAILED_MS: i64 = 30 * 86_400_000;
+
 /// A consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupInfo {
+    /// Always [`FORM`], once the row is read.
+    #[serde(default)]
+    pub(crate) form: u8,
     /// The group's id: at least 1, and never reused.
     pub id: u32,
     /// Creation time in milliseconds since 1970.
@@ -73,6 +80,10 @@ pub(crate) fn held_keys(config: &SubscriptionGroupConfig) -> Option<Arc<BTreeMap
 /// Decodes a row, or returns the reason why it is unreadable.
 pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<GroupInfo, String> {
     let mut info = settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())?;
-    CodeRecord::remove_former_default(&mut info.config);
-    Ok(GroupInfo { held_keys: held_keys(&info.config), ..info })
+    let attributes = &mut info.config.attributes;
+    if info.form < FORM && is_queue_group(attributes) {
+        // The queue has shown this setting to its users, and opens with the settings that it had.
+        attributes.entry(KEEP_FAILED.key.to_owned()).or_insert(IMPLIED_KEEP_FAILED_MS.to_string());
+    }
+    Ok(GroupInfo { form: FORM, held_keys: held_keys(&info.config), ..info })
 }

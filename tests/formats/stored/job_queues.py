@@ -27,8 +27,7 @@ SETTINGS = {
         retries=5,
         retryDelayMs=5_000,
         maxRetryDelayMs=3_600_000,
-        # No time was chosen, so none is reported.
-        keepFailedMs=False,
+        keepFailedMs=30 * DAY * 1000,
         ordered=False,
     ),
     "steps": dict(ordered=True),

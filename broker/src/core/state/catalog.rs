@@ -247,6 +247,7 @@ impl Writer<'_> {
             None => {
                 validate::count("consumer groups", self.catalog.groups.read().len(), GROUPS_MAX)?;
                 GroupInfo {
+                    form: rows::group::FORM,
                     id: self.free_id()?,
                     created_ms: now_ms,
                     results_since_ms: None,

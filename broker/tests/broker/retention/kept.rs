@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use waybill_protocol::group_settings::{KEEP_FAILED, RESULTS};
-use waybill_protocol::internal::job_queue::{BY_CODE, CodeRecord, Definition, Settings};
+use waybill_protocol::internal::job_queue::{Definition, Settings};
 use waybill_protocol::job::{JobOutcome, JobState, Report};
 
 use super::job_queue::{create, end, keeping_failed, rig_of, status};
@@ -139,26 +139,14 @@ async fn an_old_failure_keeps_no_newer_one_that_was_dismissed() {
 }
 
 #[tokio::test]
-async fn thirty_days_that_were_stored_as_the_default_drop_no_failed_job() {
+async fn a_new_queue_gets_no_time_for_failed_jobs_when_its_store_opens() {
     let mut rig = rig();
-    let thirty_days = 30 * 24 * HOUR;
-    let of_queue = |name| Definition::new(name, &keeping_failed(30)).unwrap().group;
-    let mut by_code = of_queue("by-code");
-    CodeRecord::begin(&mut by_code, true);
-    rig.group_with(by_code).await;
-    rig.group_with(of_queue("by-command")).await;
-    for (name, fixed) in [("default", json!([])), ("fixed", json!(["keepFailedMs"]))] {
-        let mut stored = of_queue(name);
-        let values = json!({"keepFailedMs": thirty_days});
-        let record = json!({"isStated": true, "values": values, "fixed": fixed});
-        stored.attributes.insert(BY_CODE.into(), record.to_string());
-        rig.group_with(stored).await;
-    }
+    rig.group_with(Definition::new("usual", &Settings::default()).unwrap().group).await;
+    rig.group_with(Definition::new("chosen", &keeping_failed(30)).unwrap().group).await;
     rig = rig.reopen();
     let time = |name| {
         let group = rig.broker.core().state.catalog().group(name).unwrap();
         KEEP_FAILED.number(&group.config.attributes)
     };
-    assert_eq!(time("default"), None);
-    assert_eq!(["by-code", "by-command", "fixed"].map(time), [Some(thirty_days); 3]);
+    assert_eq!(["usual", "chosen"].map(time), [None, Some(30 * 24 * HOUR)]);
 }

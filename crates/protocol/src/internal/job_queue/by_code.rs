@@ -9,16 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::DAY_MS;
 use super::settings::{FIELDS, Settings};
-use crate::group_settings::{FAIRNESS_KEY, KEEP_FAILED};
+use crate::group_settings::FAIRNESS_KEY;
 use crate::internal::shell::quote;
 use crate::remoting::SubscriptionGroupConfig;
 
 /// The group's attribute with the record. Older brokers reject unknown keys with Waybill's prefix.
 pub const BY_CODE: &str = "job.queue.by.code";
-/// The time for failed jobs that a stored record may have although nobody has chosen it.
-const FORMER_KEEP_FAILED_MS: i64 = 30 * DAY_MS;
 
 /// The reason for which code states settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +36,6 @@ pub struct CodeRecord {
     /// The settings that an administrator has stated, whatever their values are.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     fixed: BTreeSet<String>,
-    /// Whether the time for failed jobs among `values` is a choice.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    drops_failed: bool,
 }
 
 impl CodeRecord {
@@ -53,30 +47,7 @@ impl CodeRecord {
 
     /// Leaves all of a group's settings to code, which may have yet to state them.
     pub fn begin(group: &mut SubscriptionGroupConfig, is_stated: bool) {
-        Self::new(is_stated, Settings::of(group).to_map(), BTreeSet::new()).store(group);
-    }
-
-    fn new(is_stated: bool, values: BTreeMap<String, Value>, fixed: BTreeSet<String>) -> Self {
-        Self { is_stated, drops_failed: values.contains_key(KEEP_FAILED.field), values, fixed }
-    }
-
-    /// Takes the 30 days for failed jobs out of a stored group, unless they are known to be chosen.
-    ///
-    /// While they were the default, every record had them. A queue on several brokers also got them
-    /// from there as a setting, and would go on dropping failed jobs.
-    pub fn remove_former_default(group: &mut SubscriptionGroupConfig) {
-        let Some(mut record) = Self::of(group).filter(|record| !record.drops_failed) else {
-            return;
-        };
-        let recorded = record.values.get(KEEP_FAILED.field).and_then(Value::as_i64);
-        if recorded != Some(FORMER_KEEP_FAILED_MS) || record.fixed.contains(KEEP_FAILED.field) {
-            return;
-        }
-        if KEEP_FAILED.number(&group.attributes) == recorded {
-            group.attributes.remove(KEEP_FAILED.key);
-        }
-        record.values.remove(KEEP_FAILED.field);
-        record.store(group);
+        Self { is_stated, values: Settings::of(group).to_map(), ..Self::default() }.store(group);
     }
 
     /// Keeps code from changing the settings that an administrator states.
@@ -158,6 +129,6 @@ pub fn stated_by_code(
     if record.is_none() {
         return Ok(group.clone());
     }
-    CodeRecord::new(true, values, withheld).store(&mut changed);
+    CodeRecord { is_stated: true, values, fixed: withheld }.store(&mut changed);
     Ok(changed)
 }
