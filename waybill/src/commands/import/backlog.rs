@@ -176,7 +176,7 @@ impl Transfer<'_> {
         loop {
             let page = self.source.ask(messages::dead_letters(selection.clone())).await?;
             count += page.letters.len();
-            if !selection.advance(page.now, page.next, page.letters.len()) {
+            if !selection.advance(page.end, page.next, page.letters.len()) {
                 return Ok(i64::try_from(count).unwrap_or(i64::MAX));
             }
         }
