@@ -83,6 +83,25 @@ async fn a_reset_skips_the_backlog_of_a_tenant_but_not_the_successes_among_it() 
 }
 
 #[tokio::test]
+async fn a_reset_spares_the_acknowledged_jobs_among_a_backlog_without_results_too() {
+    let rig = rig(&[], &[]).await;
+    let mut fair = group("g", &[]);
+    fair.attributes.insert(FAIRNESS_KEY.key.into(), "tenant".into());
+    rig.group_with(fair).await;
+    for id in ["a0", "a1", "b0", "a2"] {
+        rig.ok(send(id, &[("tenant", &id[..1])])).await;
+    }
+    let got = [next(&rig).await, next(&rig).await];
+    let done = got.iter().find(|job| job.id() == "b0").unwrap();
+    report(&rig, done, JobOutcome::Succeed.into()).await;
+    reset(&rig, ResetTo::Latest).await;
+    assert_eq!(record(&rig, "b0").await.cause, None);
+    for id in ["a0", "a1", "a2"] {
+        assert_eq!(end_in(&rig, "t", id).await, SKIPPED, "{id}");
+    }
+}
+
+#[tokio::test]
 async fn every_end_outlasts_the_truncation_from_which_another_group_keeps_its_message() {
     let rig = crate::durability::repair::small_rig();
     rig.dropping_topic("t").await;

@@ -5,6 +5,7 @@
 //! or a fairness key. After the group's settings change, the old lanes are emptied first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use smallvec::SmallVec;
 use waybill_protocol::message::properties::SHARDING_KEY;
@@ -438,6 +439,13 @@ impl Ledger {
         let Some(Queue { lanes, .. }) = self.queues.get(&queue) else { return 0 };
         let all: u64 = lanes.iter().map(|(_, lane)| lane.count - share_from(lane, offset)).sum();
         all.saturating_sub(lanes.skipped.below(offset)).min(lanes.jobs())
+    }
+
+    /// Returns the property, the hash of its value and the offsets of each lane of a queue.
+    pub(in crate::core) fn lane_spans(&self, queue: u32) -> Vec<(PropertyName, u64, Range<u64>)> {
+        let Some(Queue { lanes, .. }) = self.queues.get(&queue) else { return Vec::new() };
+        let Some(property) = lanes.property else { return Vec::new() };
+        lanes.iter().map(|(id, lane)| (property, id.key, lane.from..lane.last + 1)).collect()
     }
 
     /// Returns the fairness key by which a queue has lanes, if it has any.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use waybill_store::{Admit, QueueKey, StoreError};
+use waybill_store::{Admit, KeyHash, QueueKey, StoreError};
 
 use crate::core::ends::{Job, JobNotes};
 use crate::core::ledger::{Ledger, LedgerChange};
@@ -12,6 +12,10 @@ use crate::rows::mark::{MARKS, MARKS_END, Scope};
 
 /// Rows that are read at a time.
 const PAGE: usize = 256;
+/// The most searches for the jobs of lanes that one skip makes under the lock of its ledger.
+const SEARCHES_MAX: usize = 512;
+/// The jobs that one such search finds.
+const SEARCH_JOBS: usize = 1_024;
 
 impl State {
     /// Records that a group passes these offsets without a worker's outcome.
@@ -43,15 +47,48 @@ impl State {
         ledger: &Ledger,
         (queue, end): Job,
     ) {
-        let (mut first, next) = (ledger.first_unread(queue), ledger.next(queue).unwrap_or(0));
-        // The jobs of lanes lie among ended ones, whose own records win if results were on.
-        if first < next
+        let first = ledger.first_unread(queue);
+        let next = ledger.next(queue).unwrap_or(0);
+        // The jobs of lanes lie among ended ones, whose own records win from this offset on.
+        let mut recorded = first;
+        if first < next && !of.notes.keeps_results() {
+            recorded = next;
+        } else if first < next
             && let Some(ms) = self.catalog.group(&of.group_name).and_then(|it| it.results_since_ms)
         {
-            let recorded = self.offset_at(QueueKey { topic: of.topic, queue }, ms);
-            first = recorded.unwrap_or(next).clamp(first, next);
+            let since = self.offset_at(QueueKey { topic: of.topic, queue }, ms);
+            recorded = since.unwrap_or(next).clamp(first, next);
         }
-        self.mark_skipped(of, Scope::queue(queue), first..end);
+        if first < recorded.min(end) {
+            self.skip_lanes(of, ledger, (queue, recorded.min(end)));
+        }
+        self.mark_skipped(of, Scope::queue(queue), recorded..end);
+    }
+
+    /// Marks the jobs below `end` that wait in lanes, but not the ended ones among them.
+    ///
+    /// What the index cannot search is marked whole, since no skipped job may pass for a success.
+    fn skip_lanes(&self, of: &GroupTopic, ledger: &Ledger, (queue, end): Job) {
+        let key = QueueKey { topic: of.topic, queue };
+        let mut jobs: Vec<Job> = Vec::new();
+        let mut searches = 0;
+        for (property, value, offsets) in ledger.lane_spans(queue) {
+            let name = property.as_str();
+            let mut rest = offsets.start..offsets.end.min(end);
+            // A lane ends with a job of its own, so the last offset needs no search.
+            while rest.start + 1 < offsets.end && !rest.is_empty() && searches < SEARCHES_MAX {
+                searches += 1;
+                let page =
+                    self.store.key_offsets(key, name, KeyHash(value), rest.clone(), SEARCH_JOBS);
+                let Ok((found, searched)) = page else { break };
+                jobs.extend(found.into_iter().map(|offset| (queue, offset)));
+                rest.start = searched;
+            }
+            of.notes.skip(Scope::queue(queue), rest);
+        }
+        jobs.retain(|(_, offset)| ledger.get(queue, *offset).is_none());
+        jobs.sort_unstable();
+        of.notes.skip_each(&jobs);
     }
 
     /// Withdraws the skips from `first` on, whose jobs are unfinished again.
