@@ -78,10 +78,19 @@ pub fn delete(name: &str, only_empty: bool) -> Request<Option<()>> {
 }
 
 /// Removes a topic's queued messages, or those stored before a time. A dry run counts them.
-pub fn purge(name: &str, before_ms: Option<i64>, dry_run: bool) -> Request<Purged> {
+///
+/// With the [`Purged::ends`] of a dry run, the messages that have arrived since then stay.
+pub fn purge(
+    name: &str,
+    before_ms: Option<i64>,
+    ends: Option<&[u64]>,
+    dry_run: bool,
+) -> Request<Purged> {
+    let ends = ends.map(|ends| Vec::from_iter(ends.iter().map(u64::to_string)).join(","));
     let fields = [
         ("topic", field(name)),
         ("storedBefore", before_ms.and_then(field)),
+        ("ends", ends),
         ("dryRun", field(true).filter(|_| dry_run)),
     ];
     Request::json(with_fields(own::PURGE_TOPIC, &fields))

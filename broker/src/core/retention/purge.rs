@@ -14,6 +14,8 @@ use waybill_store::{Admit, QueueKey};
 impl Retainer {
     /// Durably removes a topic's queued messages, or those stored before a time, for all groups.
     ///
+    /// With the [`Purged::ends`] of a dry run, it spares what has arrived since.
+    ///
     /// Their leases end, and late acks have no effect. A purge that fails may have ended the
     /// messages for some groups only, and can be repeated.
     ///
@@ -23,18 +25,23 @@ impl Retainer {
         &self,
         name: &str,
         before_ms: Option<i64>,
+        counted_ends: Option<&[u64]>,
         dry_run: bool,
     ) -> Result<Purged, BrokerError> {
-        let (topic, now) = (self.state.topic(name)?, self.state.date());
+        let topic = self.state.topic(name)?;
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let mut spans = Vec::new();
         let key = |queue| QueueKey { topic: topic.id, queue };
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
             let (low, next) = self.state.floor.bounds(key(queue), &self.state.store);
-            let end = before_ms.map_or(Ok(next), |ms| self.state.offset_at(key(queue), ms))?;
+            let mut end = before_ms.map_or(Ok(next), |ms| self.state.offset_at(key(queue), ms))?;
+            if let Some(ends) = counted_ends {
+                let counted = ends.get(queue as usize).copied().unwrap_or(0);
+                end = end.min(counted.max(self.state.store.bounds(key(queue)).0));
+            }
             spans.push((queue, low, end));
         }
-        let purged = Purged { now, ..self.count_purged(&topic, &spans).await? };
+        let purged = self.count_purged(&topic, &spans).await?;
         if dry_run {
             return Ok(purged);
         }
@@ -80,7 +87,7 @@ impl Retainer {
             leased,
             delayed: self.append.delayed(topic),
             half: halves.iter().filter(|half| half.queue.topic == topic.id).count() as u64,
-            now: 0,
+            ends: spans.iter().map(|(.., end)| *end).collect(),
         })
     }
 }

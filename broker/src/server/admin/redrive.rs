@@ -121,7 +121,16 @@ pub(crate) async fn purge(broker: &Broker, command: &Command) -> HandlerResult {
     let topic = command.ext.get("topic").filter(|topic| !topic.is_empty());
     let topic = topic.ok_or_else(|| BrokerError::InvalidParameter("topic is missing".into()))?;
     let before_ms = optional_number(command, "storedBefore")?;
-    json_body(&broker.core().retention.purge(topic, before_ms, is_dry_run(command)?).await?)
+    let ends = command.ext.get("ends").map(read_ends).transpose()?;
+    let dry_run = is_dry_run(command)?;
+    json_body(&broker.core().retention.purge(topic, before_ms, ends.as_deref(), dry_run).await?)
+}
+
+fn read_ends(text: &str) -> Result<Vec<u64>, BrokerError> {
+    let ends: Result<Vec<u64>, _> = text.split(',').map(str::parse::<u64>).collect();
+    ends.map_err(|_| {
+        BrokerError::InvalidParameter("ends is invalid, expected offsets between commas".into())
+    })
 }
 
 /// A misspelled value must not destroy anything.

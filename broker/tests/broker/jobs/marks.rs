@@ -2,6 +2,7 @@
 
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::job::SKIPPED;
+use waybill_protocol::remoting::removal::Purged;
 use waybill_store::Keyspace;
 
 use super::*;
@@ -40,6 +41,18 @@ async fn neighbours_with_one_end_share_a_row_that_a_replay_splits_and_a_purge_re
     }
     purge(&rig, "t").await;
     assert_eq!(rows(&rig).await, 0);
+}
+
+#[tokio::test]
+async fn a_purge_removes_what_its_dry_run_has_counted_though_the_clock_has_gone_back() {
+    let rig = rig(&[], &["counted", "second"]).await;
+    rig.clock.step(-120 * MINUTE);
+    let preview = rig.ok(command(own::PURGE_TOPIC, &[("dryRun", "true")])).await;
+    assert_eq!(preview.json::<Purged>().unwrap().ends, [2]);
+    rig.send("t", "later").await;
+    let purged = rig.ok(command(own::PURGE_TOPIC, &[("ends", "2")])).await;
+    assert_eq!(purged.json::<Purged>().unwrap().messages, 2);
+    assert_eq!(rig.drain_ids("g", "t").await, ["later"]);
 }
 
 #[tokio::test]

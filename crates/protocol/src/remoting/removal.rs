@@ -22,8 +22,8 @@ pub struct Purged {
     pub delayed: u64,
     /// Half messages. They stay.
     pub half: u64,
-    /// The broker's time.
-    pub now: i64,
+    /// For each queue, the offset after those messages. A purge that names these spares newer ones.
+    pub ends: Vec<u64>,
 }
 
 impl JsonBody for Purged {}

@@ -381,7 +381,7 @@ requests! {
     READ_SCHEDULES = 200935:          SuperUser,    Never,       Read,    [];
     /// Changes or runs them, in the same way.
     CHANGE_SCHEDULES = 200936:        SuperUser,    Never,       Read,    [];
-    /// Removes a topic's queued messages. Header: topic; optionally storedBefore, dryRun.
+    /// Removes a topic's queued messages. Header: topic; optionally storedBefore, ends, dryRun.
     /// Response: JSON `{"messages":…,…}`.
     PURGE_TOPIC = 200990:             SuperUser,    Never,       Put,     [];
     AUTH_CREATE_USER:                 SuperUser,    Never, Put, [guards_keys, names_principal];

@@ -135,8 +135,8 @@ impl PurgeArgs {
         let topic = self.name.name.clone();
         let (mut parts, mut loss) = (Vec::new(), Loss::default());
         for (broker, _) in brokers_with(brokers, &topic).await? {
-            let preview = broker.purge(&topic, self.before, true).await?;
-            parts.push((broker, preview.now));
+            let preview = broker.purge(&topic, self.before, None, true).await?;
+            parts.push((broker, preview.ends.clone()));
             loss.add(preview);
         }
         let reach = on_brokers(parts.len());
@@ -144,11 +144,10 @@ impl PurgeArgs {
             let question = format!("Remove {} from topic {topic}{reach}?", loss.text());
             let was_asked = self.consent.ask(format, &question).await?;
             loss = Loss::default();
-            for (done, (broker, counted_ms)) in parts.iter().enumerate() {
+            for (done, (broker, ends)) in parts.iter().enumerate() {
                 // Messages that arrived during the question are not part of the answer.
-                let limit = was_asked.then_some(counted_ms.saturating_add(1));
-                let before = self.before.into_iter().chain(limit).min();
-                let purged = broker.purge(&topic, before, false).await;
+                let ends = if was_asked { Some(ends.as_slice()) } else { None };
+                let purged = broker.purge(&topic, self.before, ends, false).await;
                 loss.add(purged.map_err(|failure| partly(failure, done, parts.len()))?);
             }
         }
@@ -163,9 +162,11 @@ impl Broker {
         &self,
         topic: &str,
         before_ms: Option<i64>,
+        ends: Option<&[u64]>,
         dry_run: bool,
     ) -> Result<Purged, Failure> {
-        self.ask(topics::purge(topic, before_ms, dry_run).if_supported()).await?.ok_or_else(|| {
+        let request = topics::purge(topic, before_ms, ends, dry_run).if_supported();
+        self.ask(request).await?.ok_or_else(|| {
             Failure::failed(format!("the broker at {} cannot purge a topic", self.address))
                 .hint("waybill group reset --to latest skips the messages for one group")
         })
@@ -178,7 +179,8 @@ impl Broker {
         before_ms: Option<i64>,
     ) -> Result<Purged, Failure> {
         let topic = &config.topic_name;
-        if let Some(all) = self.ask(topics::purge(topic, before_ms, true).if_supported()).await? {
+        let count = topics::purge(topic, before_ms, None, true).if_supported();
+        if let Some(all) = self.ask(count).await? {
             return Ok(all);
         }
         let mut messages = 0;
