@@ -1,6 +1,6 @@
 //! Follows the jobs that have output, and unpins the output of those that are gone.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use tokio::task::coop::consume_budget;
@@ -44,9 +44,13 @@ impl Retainer {
         }
         let groups = self.state.catalog.groups();
         let groups = HashMap::from_iter(groups.iter().map(|group| (group.id, &**group)));
-        let (mut gone, ended) = self.follow_jobs(&groups, uptime).await;
+        let (mut gone, ended) = self.follow_jobs(&groups, uptime).await?;
         let space = if is_full { 0 } else { self.output_space()?.min(ENDED_BYTES_MAX) };
         gone.extend(surplus(ended, space));
+        if !gone.is_empty() {
+            // For the last search of those that are missing.
+            self.state.store.barrier().await?;
+        }
         for keys in gone.chunks(ROWS_AT_ONCE) {
             self.unpin_output(keys, &groups).await;
         }
@@ -62,7 +66,7 @@ impl Retainer {
         &self,
         groups: &HashMap<u32, &GroupInfo>,
         uptime: &Uptime,
-    ) -> (Vec<OutputKey>, Vec<EndedOutput>) {
+    ) -> Result<(Vec<OutputKey>, Vec<EndedOutput>), BrokerError> {
         let mut gone = Vec::new();
         let mut ended = Vec::new();
         let age_ms = policy(self).age_ms;
@@ -70,13 +74,25 @@ impl Retainer {
             let table = self.state.output.lock();
             table.jobs().iter().map(|(key, job)| (*key, job.standing, job.bytes)).collect()
         };
+        let mut changed = BTreeSet::new();
+        for &(key, standing, _) in &jobs {
+            consume_budget().await;
+            if standing.ended_ms().is_none() && !self.is_unchanged(key, standing) {
+                changed.insert(key);
+            }
+        }
+        if !changed.is_empty() {
+            // A failure or a redrive is in memory before the index has its message. With one wait
+            // for each job, a busy broker would end jobs faster than a review follows them.
+            self.state.store.barrier().await?;
+        }
         for (key, mut standing, bytes) in jobs {
             consume_budget().await;
             let Some(group) = self.group_of_output(key, groups) else {
                 gone.push(key);
                 continue;
             };
-            if standing.ended_ms().is_none() && !self.is_unchanged(key, standing) {
+            if changed.contains(&key) {
                 standing = self.look_again(key, group, standing).await;
             }
             let Some(ended_ms) = standing.ended_ms() else { continue };
@@ -87,7 +103,7 @@ impl Retainer {
                 ended.push(EndedOutput { key, ended_ms, bytes });
             }
         }
-        (gone, ended)
+        Ok((gone, ended))
     }
 
     /// Returns `None` if the job's group or topic was deleted.
@@ -179,15 +195,13 @@ impl Retainer {
         })
     }
 
-    /// Returns `None` for a job that is neither unfinished nor failed.
+    /// Returns `None` for a job that is neither unfinished nor failed, by what is committed.
     async fn find_standing(
         &self,
         key: OutputKey,
         group: &GroupInfo,
     ) -> Result<Option<Standing>, BrokerError> {
         let state = &*self.state;
-        // A failure or a redrive is in memory before the index has its message.
-        state.store.barrier().await?;
         let letters = dlq_topic(&group.config.group_name);
         for position in state.store.find(Lookup::HashedId(key.id), 0..u64::MAX, MESSAGES_MAX)? {
             let Some((topic, location, mut payload)) = state.stored_at(position).await? else {
