@@ -70,7 +70,8 @@ impl MessageService {
 /// Returns whether the plain name applies, or `None` if the name does not exist.
 ///
 /// A broker that does not respond may be the only one with the namespace's own topic, so a client
-/// then leaves its namespace only if it has done so `before`.
+/// then leaves its namespace only if it has done so `before`. It may also be the only one with the
+/// imported topic, so such a client stays there, or its send would create the namespace's own.
 fn decide(
     matches: &[Result<NameMatch, BackendError>],
     before: Option<bool>,
@@ -82,6 +83,7 @@ fn decide(
     }
     match failure {
         None if has(NameMatch::Imported) => Ok(Some(true)),
+        Some(_) if before == Some(true) => Ok(before),
         Some(error) if has(NameMatch::Imported) || !has(NameMatch::Missing) => {
             before.map(Some).ok_or_else(|| error.clone())
         }
@@ -103,7 +105,9 @@ mod tests {
             ([Ok(Imported), silent()], None, Err(BackendError::Timeout)),
             ([Ok(Imported), silent()], Some(false), Ok(Some(false))),
             ([silent(), silent()], Some(true), Ok(Some(true))),
-            ([Ok(Missing), silent()], Some(true), Ok(None)),
+            ([Ok(Missing), silent()], Some(true), Ok(Some(true))),
+            ([Ok(Missing), silent()], None, Ok(None)),
+            ([Ok(Missing), Ok(Missing)], Some(true), Ok(None)),
         ] {
             assert_eq!(decide(&matches, before), wanted, "{matches:?} after {before:?}");
         }
