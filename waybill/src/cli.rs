@@ -134,7 +134,7 @@ pub(crate) fn arguments() -> Arguments {
     // A console shows all namespaces, and its actions parse the full names on its pages.
     let (subcommand, _options) = queue_option::scan(&command, &words);
     if !matches!(subcommand.get_name(), "standalone" | "console")
-        && let Some(namespace) = variable("WAYBILL_NAMESPACE")
+        && let Some(namespace) = names::namespace_from(variable)
     {
         names::set_namespace(namespace);
     }

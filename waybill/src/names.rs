@@ -13,6 +13,15 @@ use waybill_protocol::names::{
 
 static NAMESPACE: OnceLock<String> = OnceLock::new();
 
+/// Returns the namespace that the variables give. As in the libraries, a pod has that of its queue.
+pub(crate) fn namespace_from(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    variable("WAYBILL_NAMESPACE").or_else(|| {
+        let queue = variable("WAYBILL_QUEUE")?;
+        let (namespace, _name) = queue.split_once(NAMESPACE_SEPARATOR)?;
+        if namespace.is_empty() { None } else { Some(namespace.to_owned()) }
+    })
+}
+
 /// Sets the namespace of this process. It must precede the parsing of the arguments.
 pub(crate) fn set_namespace(namespace: String) {
     NAMESPACE.get_or_init(|| namespace);

@@ -13,6 +13,8 @@ fn no_command_of_a_namespace_touches_the_queue_of_that_name_outside_it() {
     production.run("job send --queue videos --body real").ok();
 
     staging.run("queue delete videos").fails(1, &["staging%videos does not exist"]);
+    let pod = production.with("WAYBILL_QUEUE", "staging%mails");
+    pod.run("queue delete videos").fails(1, &["staging%videos does not exist"]);
     staging.run("topic delete videos").fails(1, &["staging%videos"]);
     staging.run("message peek --topic %DLQ%videos").fails(1, &["%DLQ%staging%videos"]);
     at_endpoint.with("WAYBILL_NAMESPACE", "staging").run("job send --queue videos --body a").ok();
