@@ -176,20 +176,12 @@ def compare(site: Site, moment: Moment, later: Callable[[], Lines], first_minute
 
 
 def back_up(site: Site, senders: Senders, repository: Path, name: str) -> Moment:
-    """Repeats a backup which says that the brokers have missed every pause, as busy ones may."""
+    """Gives the brokers time for a common pause, which busy ones may miss."""
     brokers = [word for broker in site.brokers for word in ("--broker", broker.address)]
-    names = (f"{name}-{number}" for number in itertools.count())
-
-    def attempt() -> Moment | None:
-        orders, ballast = list(senders.orders), list(senders.ballast)
-        words = "backup", "create", "--to", repository, "--name", next(names), *brokers
-        made = command.waybill(*words, timeout=RESTORED_LIMIT_S)
-        is_one_moment = made.get("oneMoment", True)
-        return Moment(made["name"], orders, ballast, site.lines()) if is_one_moment else None
-
-    moment = until("a backup is of one moment", attempt, RESTORED_LIMIT_S)
-    assert moment
-    return moment
+    orders, ballast = list(senders.orders), list(senders.ballast)
+    words = "backup", "create", "--to", repository, "--name", name, "--retry-for", "4m", *brokers
+    made = command.waybill(*words, timeout=RESTORED_LIMIT_S)
+    return Moment(made["name"], orders, ballast, site.lines())
 
 
 def run_load(site: Site, repository: Path) -> tuple[list[Moment], int]:

@@ -12,7 +12,7 @@ use super::expire::{self, expire};
 use super::history::{Expiry, Summary};
 use super::lock::Lock;
 use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy};
-use super::moment::{self, Moment};
+use super::moment;
 use super::progress::{ProgressPrinter, size};
 use super::repository::{Access, Repository};
 use super::source::{CopyError, Description, Source};
@@ -138,7 +138,7 @@ impl Args {
         let existing = manifest::names(repository).await?;
         let name = self.choose_name(&existing, created_ms)?;
         let rank = next_rank(repository, &existing, lock).await?.filter(|it| *it > created_ms);
-        let Copies { logs, problem, copied } = copy(repository, sources, lock, format).await?;
+        let Copies { logs, copied } = copy(repository, sources, lock, format).await?;
         let manifest = Manifest::new(name, created_ms, rank, logs, sources.missing());
         let name = &manifest.name;
         publish(repository, &manifest, lock).await?;
@@ -154,17 +154,10 @@ impl Args {
             }
         };
         let (bytes, brokers) = (manifest.bytes(), manifest.brokers());
-        let mut result = json!({
+        let result = json!({
             "name": name, "brokers": brokers, "bytes": bytes, "copiedBytes": copied,
             "removed": removed, "diverged": diverged, "missing": manifest.missing,
         });
-        if let Some(problem) = problem {
-            result["oneMoment"] = json!(false);
-            output::note(&format!(
-                "warning: the logs are not of one moment, because {problem}; after a restore, a \
-                 job may have ended without the jobs that it sent"
-            ));
-        }
         output::print(format, &result, |_| {
             let (brokers, bytes, copied) = (brokers.join(", "), size(bytes), size(copied));
             let first =
@@ -276,8 +269,6 @@ async fn publish(
 /// The logs of a backup.
 struct Copies {
     logs: Vec<LogCopy>,
-    /// Why they are not of one moment, if they are not.
-    problem: Option<&'static str>,
     /// The bytes that the repository lacked.
     copied: u64,
 }
@@ -321,7 +312,7 @@ impl Copier<'_, '_> {
         }
         let mut address = "";
         'round: for _ in 0..ROUNDS_MAX {
-            let Moment { logs, problem } = moment::fix(sources).await?;
+            let logs = moment::fix(sources).await?;
             let mut copies = Vec::new();
             for ((source, log), end) in sources.iter().zip(logs).zip(&mut ends) {
                 address = &source.broker.address;
@@ -331,7 +322,7 @@ impl Copier<'_, '_> {
                     Err(CopyError::Failed(failure)) => return Err(failure),
                 }
             }
-            return Ok(Copies { logs: copies, problem, copied: self.copied_bytes });
+            return Ok(Copies { logs: copies, copied: self.copied_bytes });
         }
         Err(Failure::failed(format!(
             "the broker at {address} drops its log faster than it is copied"

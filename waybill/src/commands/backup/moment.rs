@@ -4,42 +4,38 @@
 //! ack and without that send would end the pipeline in silence. So each broker stops confirming
 //! writes when it names its end, and goes on only after all have named theirs.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
 
 use super::source::{Description, Source};
 use crate::failure::Failure;
 
-/// How often the brokers are paused before the backup does without a common moment.
+/// How often the brokers are paused at least before the backup fails.
 const ATTEMPTS: usize = 8;
 /// The time in which they catch up between two pauses.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The logs to copy, in the order of their sources.
-pub(super) struct Moment {
-    pub(super) logs: Vec<Description>,
-    /// Why they are not of one moment, if they are not.
-    pub(super) problem: Option<&'static str>,
-}
-
-pub(super) async fn fix(sources: &[Source]) -> Result<Moment, Failure> {
+/// Returns the logs to copy, in the order of their sources.
+pub(super) async fn fix(sources: &[Source]) -> Result<Vec<Description>, Failure> {
+    let began = Instant::now();
     let mut attempts = 0;
     loop {
         // No broker pauses while another does not answer.
         let logs = try_join_all(sources.iter().map(Source::describe)).await?;
         if sources.len() == 1 {
-            return Ok(Moment { logs, problem: None });
+            return Ok(logs);
         }
-        if !logs.iter().all(|log| log.can_pause) {
-            return Ok(Moment { logs, problem: Some("a broker is too old to pause its writes") });
-        }
-        if attempts == ATTEMPTS {
-            let problem = Some("the brokers did not all answer within 100 ms");
-            return Ok(Moment { logs, problem });
+        let is_late = sources.iter().all(|source| began.elapsed() >= source.retry_for);
+        if attempts >= ATTEMPTS && is_late {
+            let failure = Failure::failed(
+                "the logs cannot be copied at one moment, because the brokers did not all answer \
+                 within 100 ms; a restore could lose jobs, so no backup was made",
+            );
+            return Err(failure.hint("again nearer to the brokers, or with a longer --retry-for"));
         }
         if let Some(logs) = pause_all(sources).await {
-            return Ok(Moment { logs, problem: None });
+            return Ok(logs);
         }
         attempts += 1;
         tokio::time::sleep(ATTEMPT_INTERVAL).await;

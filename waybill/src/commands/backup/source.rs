@@ -25,8 +25,6 @@ pub(super) struct Description {
     pub(super) broker: String,
     #[serde(flatten)]
     pub(super) log: LogOutline,
-    #[serde(default)]
-    pub(super) can_pause: bool,
     /// The number of the pause that the request has begun.
     pub(super) pause: Option<u64>,
     /// Whether the pause that the request has ended had lasted until then.

@@ -153,20 +153,21 @@ async fn a_backup_that_has_a_write_has_all_that_other_brokers_confirmed_before()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_without_a_common_moment_succeeds_and_says_so() {
+async fn a_backup_without_a_common_moment_fails_and_replaces_none() {
     let site = Site::new();
-    let old = broker("old", 1).await;
-    let new = broker("new", 1).await;
-    let address = relay(&old.broker, |code, mut answer| {
+    let slow = broker("slow", 1).await;
+    let other = broker("other", 1).await;
+    site.create(&other.address, &["--name", "good"]).ok();
+    let address = relay(&slow.broker, |code, mut answer| {
         if code == own::DESCRIBE_LOG {
-            answer.body = String::from_utf8_lossy(&answer.body).replace("canPause", "other").into();
+            answer.body = String::from_utf8_lossy(&answer.body).replace("hasLasted", "x").into();
         }
         std::future::ready(answer)
     })
     .await;
-    let made = site.create(&address, &["--broker", &new.address]).json();
-    assert_eq!(made["oneMoment"], false);
-    site.verify("latest").ok();
+    let made = site.create_without_retries(&address, &["--broker", &other.address, "--keep", "1"]);
+    made.fails(1, &["at one moment", "no backup was made"]);
+    assert_eq!(site.list("name"), ["good"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
