@@ -79,6 +79,18 @@ pub(super) async fn import(
             offsets.or_default().insert(queue.queue_id, row.consumer_offset);
         }
     }
+    for topic in &plan.skipped_topics {
+        let groups = positions.remove(topic).unwrap_or_default();
+        let reason = match count_unconsumed(source, topic, &groups).await {
+            Ok(0) => continue,
+            Ok(count) => {
+                let messages = counted(count, "unconsumed message", "unconsumed messages");
+                format!("the topic is left out, but has {messages} at {}", source.address)
+            }
+            Err(error) => format!("cannot count its messages: {}", error.message()),
+        };
+        outcomes.push(Leftover::SkippedTopics.outcome(args, topic, reason));
+    }
     let mut topics: Vec<_> =
         plan.topics.iter().map(|(topic, _)| topic.topic_name.clone()).collect();
     for &group in &imported {
@@ -250,6 +262,21 @@ impl Transfer<'_> {
         }
         Ok((!commits.is_empty()).then(|| counted(commits.len() as u64, "queue", "queues")))
     }
+}
+
+/// Counts the messages of a topic from its slowest group on, or all if it has no group.
+async fn count_unconsumed(
+    broker: &Broker,
+    topic: &str,
+    groups: &BTreeMap<String, Offsets>,
+) -> Result<i64, Failure> {
+    let mut count: i64 = 0;
+    for (id, offsets) in bounds(broker, topic).await? {
+        let slowest = groups.values().map(|one| one.get(&id).copied().unwrap_or(0)).min();
+        let first = slowest.unwrap_or(0).max(offsets.start);
+        count = count.saturating_add(offsets.end.saturating_sub(first).max(0));
+    }
+    Ok(count)
 }
 
 /// Returns the offsets of each queue of a topic.

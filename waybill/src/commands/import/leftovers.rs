@@ -14,6 +14,7 @@ pub(super) enum Leftover {
     Delayed,
     Retries,
     DeadLetters,
+    SkippedTopics,
 }
 
 impl Leftover {
@@ -31,6 +32,7 @@ impl Leftover {
             Self::Delayed => "delayed",
             Self::Retries => "retries",
             Self::DeadLetters => "dead-letters",
+            Self::SkippedTopics => "skipped-topics",
         };
         let remarks = vec![reason, format!("--leave {word} accepts their loss")];
         ImportOutcome::new(EntryKind::Messages, name, ImportResult::Failed, remarks)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::internal::imported::IMPORTED;
-use waybill_protocol::names::{DLQ_PREFIX, validate_group, validate_topic};
+use waybill_protocol::names::{DLQ_PREFIX, is_system_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MESSAGE_TYPE, MessageType, UNSPECIFIED, perm};
 
@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) users: Vec<(User, Vec<String>)>,
     pub(super) positions: Positions,
     pub(super) left_out: Vec<ImportOutcome>,
+    /// The topics among those that applications may have used.
+    pub(super) skipped_topics: Vec<String>,
 }
 
 impl Plan {
@@ -37,11 +39,18 @@ impl Plan {
             users: Vec::new(),
             positions: found.positions,
             left_out: Vec::new(),
+            skipped_topics: Vec::new(),
         };
         for (name, config) in found.topics {
             match convert_topic(&name, config, untyped) {
                 Ok(topic) => plan.topics.push(topic),
-                Err(reason) => plan.leave_out(EntryKind::Topic, &name, reason),
+                Err(reason) => {
+                    plan.leave_out(EntryKind::Topic, &name, reason);
+                    let is_system = topic::is_system(&name) || is_system_topic(&name);
+                    if !is_system && !name.starts_with(DLQ_PREFIX) {
+                        plan.skipped_topics.push(name);
+                    }
+                }
             }
         }
         for (name, config) in found.groups {

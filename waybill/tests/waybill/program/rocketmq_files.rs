@@ -156,6 +156,23 @@ fn an_import_keeps_waybills_settings_and_fails_while_messages_are_delayed() {
 }
 
 #[test]
+fn an_import_fails_while_a_topic_that_it_skips_has_a_backlog() {
+    let dirs = [Dir::new(), Dir::new()];
+    let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
+    let wide = r#"{"topicConfigTable": {
+        "PAID": {"topicName": "PAID", "perm": 6, "readQueueNums": 2000, "writeQueueNums": 8}}}"#;
+    let topics = file(&dirs[1], "t.json", wide);
+    let import = ["import", &topics, "--from", &old.broker];
+    old.admin(&["topic", "create", "PAID"]).ok();
+    new.admin(&import).ok();
+    old.client(&["message", "send", "--topic", "PAID", "--body", "x"]).ok();
+    let failed = new.admin(&import);
+    assert_eq!(failed.code, Some(1), "{}", failed.out);
+    assert!(failed.out.contains("has 1 unconsumed message"), "{}", failed.out);
+    new.admin(&[&import[..], &["--leave", "skipped-topics"]].concat()).ok();
+}
+
+#[test]
 fn an_import_copies_dead_letters_once_or_fails() {
     let dirs = [Dir::new(), Dir::new()];
     let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
