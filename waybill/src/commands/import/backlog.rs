@@ -287,7 +287,7 @@ async fn bounds(broker: &Broker, topic: &str) -> Result<BTreeMap<i32, Range<i64>
 }
 
 /// Requests a table of queues, which is empty for a missing topic or group.
-async fn table<T: 'static>(
+pub(super) async fn table<T: 'static>(
     broker: &Broker,
     request: Request<ByQueue<T>>,
 ) -> Result<ByQueue<T>, Failure> {

@@ -127,11 +127,12 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         args.address.needs_one("--from")?;
     }
     let old = args.from.as_deref().map(|address| args.address.broker_at(address));
-    let mut delayed = None;
+    let mut parked = Vec::new();
     if let Some(old) = &old {
         backlog::read_catalog(old, &mut found).await?;
-        // Counted before the copy, so that a message that becomes due is in one of the two.
-        delayed = leftovers::delayed(old, &args).await;
+        // Counted before the copy, so that a message that reaches its queue is in one of the two.
+        parked.extend(leftovers::delayed(old, &args).await);
+        parked.extend(leftovers::transactions(old, &args).await);
     }
     let plan = Plan::new(found, args.message_type);
     let mut outcomes = plan.left_out.clone();
@@ -148,7 +149,7 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         Some(old) => outcomes.extend(backlog::import(old, &args, &plan, format).await?),
         None => outcomes.extend(backlog::left_out(&plan)),
     }
-    outcomes.extend(delayed);
+    outcomes.extend(parked);
     report(&args, &outcomes, format)
 }
 

@@ -5,7 +5,12 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
+use waybill_broker::Peer;
+use waybill_protocol::message::sys_flag;
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{Command, SendMessageRequestHeader};
 
+use crate::support::broker::BrokerRig;
 use crate::support::process::{Dir, Standalone, run, until};
 
 const TOPICS: &str = r#"{"topicConfigTable": {
@@ -170,6 +175,29 @@ fn an_import_fails_while_a_topic_that_it_skips_has_a_backlog() {
     assert_eq!(failed.code, Some(1), "{}", failed.out);
     assert!(failed.out.contains("has 1 unconsumed message"), "{}", failed.out);
     new.admin(&[&import[..], &["--leave", "skipped-topics"]].concat()).ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_fails_while_a_transaction_is_open() {
+    let old = BrokerRig::named("old").await;
+    let new = BrokerRig::named("new").await;
+    let header = SendMessageRequestHeader {
+        producer_group: "p".into(),
+        topic: "t".into(),
+        default_topic: "TBW102".into(),
+        default_topic_queue_nums: 1,
+        sys_flag: sys_flag::TRANSACTION_PREPARED,
+        properties: Some("UNIQ_KEY\u{1}half\u{2}".into()),
+        ..Default::default()
+    };
+    let send = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(vec![7]);
+    let answer = old.broker.handle_boxed(&Peer::local(), send).await.expect("a response");
+    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+    let import = ["import", "--from", &old.address, "--broker", &new.address];
+    let failed = run(&import);
+    assert_eq!(failed.code, Some(1), "{}", failed.out);
+    assert!(failed.out.contains("still has 1 open transaction"), "{}", failed.out);
+    run(&[&import[..], &["--leave", "transactions"]].concat()).ok();
 }
 
 #[test]
