@@ -1,8 +1,10 @@
 package beans;
 
+import dev.waybill.Call;
 import dev.waybill.Job;
 import dev.waybill.JobFailedException;
 import dev.waybill.Run;
+import dev.waybill.Snooze;
 import dev.waybill.WaybillClient;
 import dev.waybill.spring.WaybillAutoConfiguration;
 import dev.waybill.spring.WaybillJob;
@@ -19,6 +21,7 @@ import org.springframework.context.annotation.ScopedProxyMode;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -84,6 +87,7 @@ public class Beans {
 
   static class Writer {
     @Autowired DataSourceTransactionManager manager;
+    @Autowired WaybillClient client;
 
     @Transactional
     @WaybillJob(queue = "writer")
@@ -97,6 +101,20 @@ public class Beans {
     public void gather(Job job) {
       insert(job);
       job.gather("none", List.of());
+    }
+
+    /** A join may begin while the transaction is suspended, and its wait ends up inside. */
+    @Transactional
+    @WaybillJob(queue = "writer")
+    public void caught(Job job) {
+      Call<Void> child = client.queue("writer").job("step", Void.class, Void.class).call(null);
+      TransactionTemplate outside = new TransactionTemplate(manager);
+      outside.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
+      try {
+        outside.executeWithoutResult(_ -> job.gather("one", List.of(child)));
+      } catch (Snooze snooze) {
+        insert(job);
+      }
     }
 
     @WaybillJob(queue = "writer")
@@ -142,7 +160,7 @@ public class Beans {
     show("rows after a stop, interface", () -> rowsAfterStop(StoppedTask.class));
     show("rows after a stop, self-injected", () -> rowsAfterStop(SelfInjected.class));
     try (var context = start(Writer.class)) {
-      for (String function : List.of("save", "gather", "step", "opaque", "huge")) {
+      for (String function : List.of("save", "gather", "caught", "step", "opaque", "huge")) {
         show(function, () -> endAndRows(function));
       }
     }
