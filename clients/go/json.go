@@ -2,9 +2,11 @@ package waybill
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"reflect"
 	"regexp"
 	"strings"
@@ -25,49 +27,71 @@ var errInvalidText = errors.New("a string is not valid UTF-8; use []byte, or enc
 // isText says whether the strings pass through JSON unchanged. Two binary keys could become one.
 func isText(values ...string) bool { return utf8.ValidString(strings.Join(values, " ")) }
 
-// encodeExact encodes a user's value. It fails where encoding/json would silently replace bytes.
+// encodeExact encodes a user's value. It fails where encoding/json would silently replace bytes,
+// or drop all that a struct holds.
 func encodeExact(value any) ([]byte, error) {
 	text, err := encode(value)
 	if err != nil {
 		return nil, err
 	}
-	// Each replacement leaves U+FFFD, but valid text and raw JSON may have it too. A build with
-	// GOEXPERIMENT=nojsonv2 writes it as an escape.
-	isSuspect := bytes.Contains(text, []byte("\ufffd")) || bytes.Contains(text, []byte(`\ufffd`))
-	seen := map[reflect.Value]bool{}
-	if !utf8.Valid(text) || (isSuspect && hasInvalidText(reflect.ValueOf(value), seen)) {
+	if !utf8.Valid(text) {
 		return nil, errInvalidText
+	}
+	// Each loss leaves one of these, but sound values and raw JSON may have them too. A build with
+	// GOEXPERIMENT=nojsonv2 writes U+FFFD as an escape.
+	for _, mark := range []string{"{}", "\ufffd", `\ufffd`} {
+		if bytes.Contains(text, []byte(mark)) {
+			err = findLoss(reflect.ValueOf(value), false, map[reflect.Value]bool{})
+			break
+		}
+	}
+	if err != nil {
+		return nil, err
 	}
 	return text, nil
 }
 
-// hasInvalidText searches the strings that encoding/json encodes by itself. It notes the pointers
-// that it has followed, since a field that another one hides may be part of a cycle.
-func hasInvalidText(value reflect.Value, seen map[reflect.Value]bool) bool {
+// findLoss searches the parts that encoding/json encodes by itself. It notes the pointers that it
+// has followed, since a field that another one hides may be part of a cycle.
+func findLoss(value reflect.Value, isEmbedded bool, seen map[reflect.Value]bool) error {
 	if !value.IsValid() || seen[value] || encodesItself(value) {
-		return false
+		return nil
 	}
 	switch value.Kind() {
 	case reflect.String:
-		return !utf8.ValidString(value.String())
+		if !utf8.ValidString(value.String()) {
+			return errInvalidText
+		}
 	case reflect.Pointer, reflect.Interface:
 		seen[value] = true
-		return hasInvalidText(value.Elem(), seen)
+		return findLoss(value.Elem(), isEmbedded && value.Kind() == reflect.Pointer, seen)
 	case reflect.Slice, reflect.Array, reflect.Map:
+		if value.Kind() == reflect.Slice && value.Type().Elem().Kind() == reflect.Uint8 {
+			return nil
+		}
 		for key, element := range value.Seq2() {
-			if hasInvalidText(key, seen) || hasInvalidText(element, seen) {
-				return true
+			if err := cmp.Or(findLoss(key, false, seen), findLoss(element, false, seen)); err != nil {
+				return err
 			}
 		}
 	case reflect.Struct:
+		// An embedded struct, such as a mutex, only adds to the fields of its owner.
+		isOpaque := !isEmbedded
 		for field, element := range value.Fields() {
-			isEncoded := (field.IsExported() || field.Anonymous) && field.Tag.Get("json") != "-"
-			if isEncoded && hasInvalidText(element, seen) {
-				return true
+			isVisible := field.IsExported() || field.Anonymous
+			isOpaque = isOpaque && !isVisible
+			if isVisible && field.Tag.Get("json") != "-" {
+				if err := findLoss(element, field.Anonymous, seen); err != nil {
+					return err
+				}
 			}
 		}
+		if isOpaque && !value.IsZero() {
+			const format = "%s has no exported field, and would arrive empty; export its fields"
+			return fmt.Errorf(format, value.Type())
+		}
 	}
-	return false
+	return nil
 }
 
 func encodesItself(value reflect.Value) bool {
@@ -75,7 +99,9 @@ func encodesItself(value reflect.Value) bool {
 	if value.CanAddr() && value.Kind() != reflect.Pointer {
 		methods = reflect.PointerTo(methods)
 	}
-	return methods.Implements(reflect.TypeFor[json.Marshaler]()) ||
+	// A build with GOEXPERIMENT=nojsonv2 lacks the interface of this method.
+	_, isStreamed := methods.MethodByName("MarshalJSONTo")
+	return isStreamed || methods.Implements(reflect.TypeFor[json.Marshaler]()) ||
 		methods.Implements(reflect.TypeFor[encoding.TextMarshaler]())
 }
 

@@ -3,7 +3,9 @@ package waybill_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"testing"
+	"time"
 
 	"waybill.dev/waybill"
 	"waybill.dev/waybill/waybilltest"
@@ -43,6 +45,24 @@ func TestNoStringIsChangedSilently(t *testing.T) {
 	} {
 		_, err := loose.With(options).Send(t.Context(), number{})
 		mentions(t, err, "not valid UTF-8")
+	}
+}
+
+func TestAStructThatWouldArriveEmptyIsRefused(t *testing.T) {
+	type hidden struct{ id int }
+	type owner struct {
+		hidden
+		Empty struct{}
+		At    time.Time
+	}
+	job := &waybill.Job{}
+	for _, value := range []any{
+		hidden{id: 1}, &hidden{id: 1}, map[string][]hidden{"a": {{id: 1}}}, errors.New("a"),
+	} {
+		mentions(t, job.Save(value), "has no exported field")
+	}
+	for _, value := range []any{struct{}{}, hidden{}, owner{hidden: hidden{id: 1}, At: time.Now()}} {
+		equal(t, job.Save(value), nil)
 	}
 }
 
