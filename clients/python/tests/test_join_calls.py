@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 import pytest
 import waybill
 from harness import command, servers
@@ -129,18 +130,23 @@ class Row:
     labels: set[int]
 
 
+class Renamed(msgspec.Struct, rename="camel"):
+    page_labels: set[int]
+
+
 def test_a_set_in_a_call_has_no_order(site: Site) -> None:
     queue = site.queue()
     # These two collide in a small table, so each set lists them as they were added.
     rows = [Row({0, 8}), Row({8, 0})]
+    renamed = [Renamed({0, 8}), Renamed({8, 0})]
 
     @queue.job
-    def child(job: waybill.Job, rows: list[Row]) -> int:
+    def child(job: waybill.Job, rows: list[Row], other: Renamed) -> int:
         return sum(rows[0].labels)
 
     @queue.job
     def parent(job: waybill.Job) -> int:
-        return job.gather("a", [child.call([rows.pop()])])[0].result()
+        return job.gather("a", [child.call([rows.pop()], renamed.pop())])[0].result()
 
     run = parent.send()
     queue.drain()

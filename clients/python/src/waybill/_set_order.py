@@ -5,6 +5,7 @@ from typing import Any
 
 from msgspec.json import decode, encode
 
+from ._changes import fields_of
 from ._wire import Fields
 
 
@@ -27,7 +28,9 @@ def in_order(value: Any, data: Any) -> Any:
     if not isinstance(data, dict):
         return data
     if not isinstance(value, Mapping):
-        return {name: in_order(getattr(value, name, None), part) for name, part in data.items()}
+        # A field may have another name in JSON.
+        fields = fields_of(data, value) or {name: getattr(value, name, None) for name in data}
+        return {name: in_order(fields.get(name), part) for name, part in data.items()}
     if len(data) != len(value):
         return data
     pairs = zip(value.values(), data.items(), strict=True)
