@@ -61,7 +61,7 @@ public final class JobFunction<A, R> {
 
   /** Returns a job that is not sent yet: for options, a transaction, a join or a schedule. */
   public Call<R> call(A arguments) {
-    String body = arguments == null ? "{}" : Json.text(arguments);
+    String body = arguments == null ? "{}" : SetOrder.bodyOf(arguments);
     if (!body.startsWith("{")) {
       throw new IllegalArgumentException(
           "the arguments of " + name + " must be one object; put them into a record");

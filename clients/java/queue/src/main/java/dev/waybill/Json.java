@@ -77,9 +77,13 @@ final class Json {
     try {
       return MAPPER.writeValueAsBytes(value);
     } catch (JsonProcessingException error) {
-      throw new IllegalArgumentException(
-          "the value is no JSON: " + error.getOriginalMessage(), error);
+      throw refusalOf(error);
     }
+  }
+
+  static IllegalArgumentException refusalOf(JsonProcessingException error) {
+    String problem = "the value is no JSON: " + error.getOriginalMessage();
+    return new IllegalArgumentException(problem, error);
   }
 
   static String text(Object value) {

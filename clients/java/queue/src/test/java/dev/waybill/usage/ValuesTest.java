@@ -20,8 +20,11 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.ZoneId;
 import java.time.temporal.ChronoUnit;
+import java.util.HashSet;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
@@ -122,6 +125,20 @@ class ValuesTest extends WithServer {
     any.handle((arguments, job) -> Double.NaN);
     try (Worker worker = Worker.builder(queue).start()) {
       assertTrue(errorOf(Map.of()).startsWith("the result cannot be stored"));
+    }
+  }
+
+  @Test
+  void setsAreSortedUnlessTheyHaveAnOrder() throws Exception {
+    // A small hash table has these in this order.
+    List<String> letters = List.of("p", "b");
+    Set<Set<String>> nested = Set.of(new HashSet<>(letters), Set.of("d", "c"));
+    List<Object> sent = List.of(nested, new LinkedHashSet<>(letters), letters, 1.2345678E7);
+    List<List<String>> sorted = List.of(List.of("b", "p"), List.of("c", "d"));
+    List<Object> arrived = List.of(sorted, letters, letters, 1.2345678E7);
+    any.handle((arguments, job) -> arguments);
+    try (Worker worker = Worker.builder(queue).start()) {
+      assertEquals(Map.of("parts", arrived), any.send(Map.of("parts", sent)).result());
     }
   }
 
