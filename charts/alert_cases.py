@@ -247,10 +247,13 @@ CASES: dict[str, list[Case]] = {
         Silent(one(SIDECAR_REFUSED, SIDECAR | INVALID, step(1, 500))),
     ],
     "WaybillTopicFull": [
-        *gauge(
-            "waybill_topic_full", BROKER | FULL_TOPIC, None, 1, 15,
-            ("namespace", "topic", "limit", "consumer_group"),
+        Fires(
+            900, SHOP | FULL_TOPIC,
+            [Series("waybill_topic_full", BROKER | FULL_TOPIC, step(None, 1))],
+            annotations={"description": "It refuses sends until some of its jobs end. "
+                         "The group billing holds the space."},
         ),
+        Silent([Series("waybill_topic_full", BROKER | FULL_TOPIC, step(None, 1, 15))]),
         Silent([
             Series("waybill_topic_full", BROKER | FULL_TOPIC, step(None, 1)),
             Series(REFUSED, BROKER | NO_SPACE, step(None, "+1")),
