@@ -131,6 +131,7 @@ impl Core {
         core.state.count_retry_backlog();
         core.state.open_named_topics();
         core.state.restore_lite()?;
+        core.state.restore_filters()?;
         core.settle.prolong_restored_leases();
         core.manage.restore_doubts()?;
         for copy in &mut stranded {

@@ -12,7 +12,8 @@
 //!
 //! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`], [`super::end`],
 //! [`super::mark`], [`super::schedule`], [`super::home`], [`super::deleted_queue`],
-//! [`super::shipment`] and [`super::stranded`] have further rows of this keyspace.
+//! [`super::shipment`], [`super::stranded`] and [`super::filters`] have further rows of this
+//! keyspace.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,7 @@ pub(crate) mod clients;
 pub mod decision;
 pub(crate) mod deleted_queue;
 pub(crate) mod end;
+pub(crate) mod filters;
 pub(crate) mod format;
 pub mod group;
 pub(crate) mod holder;

@@ -10,6 +10,7 @@ use super::Manager;
 use crate::core::append::transactions::state::Transactions;
 use crate::core::state::group_topic::{GroupTopic, LedgerSlot, lock_all};
 use crate::error::BrokerError;
+use crate::rows::filters;
 use crate::rows::lease::{lease_key, progress_key};
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
@@ -154,7 +155,7 @@ impl Manager {
         Ok(())
     }
 
-    /// Closes a ledger against further writes and deletes its progress.
+    /// Closes a ledger against further writes and deletes its progress and its filters.
     pub(in crate::core) fn forget(
         &self,
         group_topic: &Arc<GroupTopic>,
@@ -167,6 +168,9 @@ impl Manager {
             let key = progress_key(group_topic.group, group_topic.topic, queue);
             batch.delete(Keyspace::Progress, &key);
             batch.delete(Keyspace::Offset, &key);
+        }
+        if group_topic.filters.has_row() {
+            batch.delete(Keyspace::Meta, &filters::key(group_topic.group, group_topic.topic));
         }
         group_topic.waiters.wake_all();
     }

@@ -267,7 +267,9 @@ impl Manager {
         if !slot.closed && slot.ledger.progress().next().is_none() {
             // In this order, so that a ledger that a receive opens next is not removed too.
             self.state.topic_queues(group_topic.topic).remove_group_topic(group.id);
-            self.forget(&group_topic, &mut slot, &mut Batch::new());
+            let mut batch = Batch::new();
+            self.forget(&group_topic, &mut slot, &mut batch);
+            drop(self.state.submit_if_changed(batch));
         }
     }
 }

@@ -38,7 +38,12 @@ impl Receiver {
         let ResolvedPop { filter, group_topic, .. } = resolved;
         let client = pop.client_id.as_deref().unwrap_or_default();
         let text = filter.text(pop.expression.as_deref());
-        group_topic.filters.record(self.state.now(), client, filter, &text)
+        if group_topic.filters.record(self.state.now(), client, filter, &text)?
+            && let Some(_ledger) = group_topic.open_ledger()
+        {
+            self.state.save_filters(group_topic);
+        }
+        Ok(())
     }
 
     /// Records a member whose group is paused, or whose topic does not exist.

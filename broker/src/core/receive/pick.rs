@@ -161,6 +161,7 @@ impl Receiver {
                 let holder = state.holders.find(Some(client));
                 holder != 0 && ledger.of_holder(holder).any(|(.., lease)| lease.is_leased(now_ms))
             });
+            state.save_filters(group_topic);
         }
         let mut rows = Batch::new();
         let mut request = self.pick_request(resolved, demand, fairness.is_some());

@@ -11,10 +11,13 @@ use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::message::{java_hash, properties};
 
 use crate::error::BrokerError;
+use crate::rows::filters::FilterRow;
 use crate::rows::group::GroupInfo;
 
 /// Maximum number of tags in one expression.
 const TAGS_MAX: usize = 1024;
+/// The start of a condition's text.
+const SQL_PREFIX: &str = "SQL92: ";
 
 /// A parsed subscription expression.
 #[derive(Debug, Clone, PartialEq)]
@@ -106,9 +109,34 @@ impl Filter {
                 tags.join("||").into()
             }
             Self::Sql(_) | Self::LimitedSql(_) => {
-                format!("SQL92: {}", expression.unwrap_or_default().trim()).into()
+                format!("{SQL_PREFIX}{}", expression.unwrap_or_default().trim()).into()
             }
         }
+    }
+
+    /// Returns the stored form of a filter with this [`Filter::text`].
+    pub(super) fn row(&self, text: &str) -> FilterRow {
+        let condition = |reader: Option<String>| FilterRow {
+            kind: Some("SQL92".to_owned()),
+            expression: text.strip_prefix(SQL_PREFIX).map(str::to_owned),
+            reader,
+        };
+        match self {
+            Self::All => FilterRow::default(),
+            Self::Tags(tags) => {
+                let tags: Vec<&str> = tags.iter().map(|(_, tag)| tag.as_str()).collect();
+                // A tag may begin or end with a bar.
+                FilterRow { expression: Some(tags.join(" || ")), ..FilterRow::default() }
+            }
+            Self::Sql(_) => condition(None),
+            Self::LimitedSql(limited) => condition(Some(limited.1.encode())),
+        }
+    }
+
+    /// Reads that form. An invalid one matches everything, so that nothing is skipped for it.
+    pub(super) fn of_row(row: &FilterRow, topic: &str) -> Self {
+        let filter = Self::parse(row.kind.as_deref(), row.expression.as_deref());
+        filter.unwrap_or(Self::All).for_reader(row.reader.as_deref(), topic)
     }
 
     /// Matches by tag hash alone. Returns `None` if the message must be read to decide.

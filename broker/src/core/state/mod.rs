@@ -9,8 +9,8 @@
 //! - `waiters`, `line`, `watchers`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `member_filters`, `workers`,
-//!   `drains`: consumers
+//! - `holders`, `suspects`, `siblings`, `subscriptions`, `members`, `member_filters`,
+//!   `stored_filters`, `workers`, `drains`: consumers
 //! - `pools`, `exits`: the Deployments in which they run, and their containers that have failed
 //! - `health`, `backoff`: those that keep failing
 //! - `job_stats`, `function_stats`, `function_table`, `counters`: outcomes and times
@@ -68,6 +68,7 @@ pub(crate) mod readmission;
 pub(crate) mod record;
 mod retry_backlog;
 mod siblings;
+mod stored_filters;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;

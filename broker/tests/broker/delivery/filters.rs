@@ -8,6 +8,7 @@ use waybill_protocol::remoting::{
     Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, SendMessageRequestHeader,
     SubscriptionGroupConfig,
 };
+use waybill_store::Keyspace;
 
 async fn rig() -> Rig {
     let rig = Rig::new();
@@ -268,6 +269,52 @@ async fn a_filter_lasts_while_its_member_works_and_ends_with_it() {
     rig.clock.advance(FORGOTTEN_MS);
     finish(&rig, "new", "TAG", "paid").await;
     assert!(metrics(&rig).contains(&lag(0)));
+}
+
+#[tokio::test]
+async fn a_restart_keeps_the_filters_of_the_members() {
+    for (kind, refunds) in [("TAG", "refunded"), ("SQL92", "TAGS = 'refunded'"), ("TAG", "*")] {
+        let rig = rig().await;
+        finish(&rig, "new", "TAG", "paid").await;
+        finish(&rig, "old", kind, refunds).await;
+        for (id, tag) in [("1", "refunded"), ("2", "paid")] {
+            rig.send_tagged("t", id, tag).await;
+        }
+        rig.clock.advance(FORGOTTEN_MS);
+        let rig = rig.reopen();
+        assert_eq!(finish(&rig, "new", "TAG", "paid").await, ["2"]);
+        assert_eq!(finish(&rig, "old", kind, refunds).await, ["1"], "{refunds}");
+        rig.clock.advance(FORGOTTEN_MS);
+        rig.send_tagged("t", "3", "paid").await;
+        assert_eq!(finish(&rig, "new", "TAG", "paid").await, ["3"]);
+        rig.send_tagged("t", "4", "refunded").await;
+        let rig = rig.reopen();
+        finish(&rig, "new", "TAG", "paid").await;
+        assert_eq!(finish(&rig, "old", kind, refunds).await, [""; 0], "its filter had ended");
+    }
+}
+
+async fn filter_rows(rig: &Rig) -> usize {
+    let store = rig.broker.core().state.store().clone();
+    store.barrier().await.unwrap();
+    store.scan(Keyspace::Meta, b"filters/").unwrap().len()
+}
+
+#[tokio::test]
+async fn only_a_group_that_filters_has_a_row_which_ends_with_it_or_its_topic() {
+    let rig = rig().await;
+    rig.group("other").await;
+    finish(&rig, "c", "TAG", "*").await;
+    assert_eq!(filter_rows(&rig).await, 0);
+    for group in ["g", "other"] {
+        found(&rig, asked(&rig, group, "c", "TAG", "paid")).await;
+    }
+    let rig = rig.reopen();
+    assert_eq!(filter_rows(&rig).await, 2);
+    rig.broker.core().manage.delete_group("g").await.unwrap();
+    assert_eq!(filter_rows(&rig).await, 1);
+    rig.broker.core().manage.delete_topic("t").await.unwrap();
+    assert_eq!(filter_rows(&rig).await, 0);
 }
 
 #[tokio::test]

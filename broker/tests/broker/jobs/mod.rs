@@ -21,6 +21,7 @@ use waybill_protocol::job::{
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, SendMessageRequestHeader, SubscriptionGroupConfig};
+use waybill_store::Keyspace;
 
 use crate::support::{Got, Rig};
 
@@ -132,8 +133,15 @@ pub(crate) async fn end_in(rig: &Rig, topic: &str, id: &str) -> String {
     cause.unwrap_or(status.state.word().to_owned())
 }
 
-/// Receives with a filter that no job passes, after a restart that forgets the other members.
+/// Receives with a filter that no job passes, after a restart without the other members' filters.
 async fn filter_all(rig: Rig) -> Rig {
+    // To wait until they are out of use would end the running leases too.
+    let store = rig.broker.core().state.store().clone();
+    store.barrier().await.unwrap();
+    let rows = store.scan(Keyspace::Meta, b"filters/").unwrap();
+    store.clean_up(Keyspace::Meta, rows.into_iter().map(|(key, _)| key));
+    store.barrier().await.unwrap();
+    drop(store);
     let rig = rig.reopen();
     let mut pop = rig.pop_command("g", "t", 1, MINUTE);
     (pop.exp, pop.client_id) = (Some("unused".into()), Some("choosy".into()));
