@@ -4,6 +4,7 @@
 //! a skip may enter the log ahead of the batch that moves the group.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
@@ -20,7 +21,9 @@ impl AllNotes {
     /// Adds a stored row of marks.
     pub(in crate::core) fn restore_marks(&self, key: &[u8], value: &[u8]) {
         if let Some((group, topic, start, run)) = mark::read(key, value) {
-            self.open(group, topic).marks.lock().restore(start, run);
+            let notes = self.open(group, topic);
+            notes.has_skips.fetch_or(run.word.skipped != 0, Ordering::Relaxed);
+            notes.marks.lock().restore(start, run);
         }
     }
 }
@@ -61,6 +64,7 @@ impl JobNotes {
 
     /// Marks offsets as passed without a worker's outcome. [`Self::submit_marks`] must follow.
     pub(in crate::core) fn skip(&self, scope: Scope, offsets: Range<u64>) {
+        self.has_skips.fetch_or(!offsets.is_empty(), Ordering::Relaxed);
         self.marks.lock().apply(MarkEvent::Skip, scope, offsets);
     }
 
@@ -69,6 +73,25 @@ impl JobNotes {
         for (scope, offsets) in ranges(jobs) {
             self.skip(scope, offsets);
         }
+    }
+
+    pub(in crate::core) fn has_skips(&self) -> bool {
+        self.has_skips.load(Ordering::Relaxed)
+    }
+
+    /// Withdraws the skips of jobs that a member has got after all.
+    ///
+    /// A pull marks what it passes before it commits, since the commit may follow a restart. If
+    /// none follows, the jobs go to the next member, whose filter may be wider.
+    #[cold]
+    pub(in crate::core) fn withdraw_skips(&self, jobs: &[Job], batch: &mut Batch) {
+        let mut table = self.marks.lock();
+        for &(queue, offset) in jobs {
+            if table.get(Scope::queue(queue), offset).was_skipped {
+                table.apply(MarkEvent::Replay, Scope::queue(queue), offset..offset + 1);
+            }
+        }
+        self.record_marks(&table.take_changes(), batch);
     }
 
     /// Withdraws the skips from `first` on. [`Self::submit_marks`] must follow.

@@ -48,6 +48,8 @@ pub(in crate::core) struct JobNotes {
     pub(in crate::core) topic: u32,
     table: Mutex<Table>,
     pub(super) marks: Mutex<MarkTable>,
+    /// Whether a mark may be a skip, so that other groups take no lock to withdraw one.
+    pub(super) has_skips: AtomicBool,
     /// No ack with a later pop time can withdraw a dead letter, so its repeat needs no read.
     late_pop_max_ms: AtomicI64,
     /// Whether the table or a setting may concern a request.

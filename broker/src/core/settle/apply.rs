@@ -60,6 +60,15 @@ pub(super) struct Edit<'a> {
     earliest_ms: Option<i64>,
 }
 
+#[cold]
+fn deleted_jobs(changes: &[LedgerChange]) -> Vec<(u32, u64)> {
+    let deleted = changes.iter().filter_map(|change| match change {
+        LedgerChange::Delete(queue, offset) => Some((*queue, *offset)),
+        _ => None,
+    });
+    deleted.collect()
+}
+
 impl Settler {
     /// Applies outcomes in order, submits their rows and unlocks the ledger.
     ///
@@ -147,6 +156,11 @@ impl Settler {
                     edit.ends().dead.extend(letters);
                 }
             }
+        }
+        // With results, the record of the end replaces a skip.
+        if group_topic.notes.has_skips() && !group_topic.notes.keeps_results() {
+            let ended = deleted_jobs(edit.changes);
+            group_topic.notes.withdraw_skips(&ended, &mut edit.ends().rows);
         }
         let Edit { revoked, ends, has_ends, has_releases, has_deaths, earliest_ms, .. } = edit;
 

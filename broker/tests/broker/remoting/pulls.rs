@@ -238,3 +238,29 @@ async fn a_second_filter_is_refused_until_the_first_has_left() {
     rig.send_tagged("t", "n", "b").await;
     assert_eq!(new.pull(1).await, (SUCCESS, vec![1], 2));
 }
+
+#[tokio::test]
+async fn a_skip_without_a_commit_ends_when_a_wider_filter_finishes_the_message() {
+    for is_popped in [false, true] {
+        let rig = rig_with(0).await;
+        rig.send_tagged("t", "wanted", "a").await;
+        rig.send_tagged("t", "passed", "b").await;
+        let narrow = Client::connect(&rig, 1);
+        narrow.heartbeat("c1", "CONSUME_PASSIVELY", "CLUSTERING", "a").await;
+        assert_eq!(narrow.pull(0).await, (SUCCESS, vec![0], 2));
+        narrow.leave().await;
+        drop(narrow);
+        if is_popped {
+            // The claim of the pull ends.
+            rig.clock.advance(600_000);
+            assert_eq!(rig.drain_in_order("g", "t").await, ["wanted", "passed"]);
+        } else {
+            let wide = Client::join(&rig, 2).await;
+            assert_eq!(wide.pull(0).await, (SUCCESS, vec![0, 1], 2));
+            wide.commit("2").await;
+        }
+        assert_eq!(crate::jobs::end_in(&rig, "t", "passed").await, "finished");
+        let rig = rig.reopen();
+        assert_eq!(crate::jobs::end_in(&rig, "t", "passed").await, "finished");
+    }
+}

@@ -31,7 +31,7 @@ use crate::limits;
 use crate::rows::clients::reset_key;
 use crate::rows::topic::TopicInfo;
 use offsets::check_read_queue;
-use waybill_store::{Admit, Keyspace};
+use waybill_store::{Admit, Batch, Keyspace};
 
 /// Interval at which a pull checks for a new topic or for the end of a lease.
 ///
@@ -271,6 +271,15 @@ impl Receiver {
             // A consumer that seeks keeps its own offsets, so its filter decides for nobody else.
             if pull.mode != PullMode::Seek && !source.filtered.is_empty() {
                 self.state.mark_each_skipped(&group_topic, &source.filtered);
+            }
+            if pull.mode != PullMode::Seek
+                && group_topic.notes.has_skips()
+                && let PullOutcome::Read { offsets, .. } = &outcome
+            {
+                let jobs: Vec<_> = offsets.iter().map(|offset| (queue, *offset)).collect();
+                let mut batch = Batch::new();
+                group_topic.notes.withdraw_skips(&jobs, &mut batch);
+                self.state.store.submit_lazily(batch);
             }
             if awaited && !ledger.awaits_pull(queue) {
                 let key = reset_key(group_topic.group, topic.id, queue);
