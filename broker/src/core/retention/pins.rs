@@ -136,6 +136,8 @@ impl Retainer {
     }
 
     /// Returns a test of whether an open row, by queue and offset, pins its message at `at_ms`.
+    ///
+    /// In a job queue, another group than its own holds a message only until the row's deadline.
     pub(super) fn pinned_rows(
         &self,
         group_topic: &GroupTopic,
@@ -143,11 +145,14 @@ impl Retainer {
         keep: PinScope,
     ) -> impl Fn(u32, u64, &Lease) -> bool {
         let topic = group_topic.topic;
-        let keeps = self.state.catalog.topic_by_id(topic).is_some_and(|it| self.outlasts_time(&it));
+        let info = self.state.catalog.topic_by_id(topic);
+        let is_stray = info.as_deref().is_some_and(|info| group_topic.is_stray(info));
+        let keeps = !is_stray && info.is_some_and(|info| self.outlasts_time(&info));
+        let may_wait = !is_stray && keep == PinScope::Waiting;
         let long_ago_ms = self.state.now().saturating_sub(policy(self).age_ms);
         move |queue, offset, lease| {
             let has_moved = || offset < self.state.store.bounds(QueueKey { topic, queue }).0;
-            let waits = || keep == PinScope::Waiting && lease.is_live(long_ago_ms) && has_moved();
+            let waits = || may_wait && lease.is_live(long_ago_ms) && has_moved();
             keep != PinScope::Nothing
                 && (keep == PinScope::All || keeps || lease.is_live(at_ms) || waits())
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::group_settings::RETRY_JITTER;
-use waybill_protocol::internal::job_queue::is_queue_group;
+use waybill_protocol::internal::job_queue::{is_queue_group, is_queue_topic};
 
 use super::health::WorkerHealth;
 use super::job_stats::JobStats;
@@ -19,6 +19,7 @@ use crate::core::ends::JobNotes;
 use crate::core::ledger::Ledger;
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobKey;
+use crate::rows::topic::TopicInfo;
 
 /// A ledger, which is closed to writes once its topic or group is deleted.
 #[derive(Debug)]
@@ -105,6 +106,11 @@ impl GroupTopic {
     /// Returns the keys of all its jobs.
     pub(in crate::core) fn jobs(&self) -> Range<JobKey> {
         self.job(0, 0)..self.job(u32::MAX, 0)
+    }
+
+    /// Returns whether `topic`, which it reads, is the job queue of another group.
+    pub(in crate::core) fn is_stray(&self, topic: &TopicInfo) -> bool {
+        self.group_name != topic.config.topic_name && is_queue_topic(&topic.config.attributes)
     }
 
     /// Locks the ledger. Returns `None` if its topic or group was deleted.

@@ -3,8 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use waybill_protocol::internal::job_queue::is_queue_topic;
-
 use super::State;
 use super::group_topic::GroupTopic;
 use super::queues::TopicQueues;
@@ -107,10 +105,8 @@ impl State {
     /// In a job queue that is its own group alone, or one stray receive would fill the queue.
     pub(in crate::core) fn keeping_groups(&self, topic: u32) -> Vec<Arc<GroupTopic>> {
         let mut groups = self.topic_queues(topic).group_topics();
-        if let Some(topic) = self.catalog.topic_by_id(topic)
-            && is_queue_topic(&topic.config.attributes)
-        {
-            groups.retain(|of| of.group_name == topic.config.topic_name);
+        if let Some(topic) = self.catalog.topic_by_id(topic) {
+            groups.retain(|of| !of.is_stray(&topic));
         }
         groups
     }

@@ -102,6 +102,19 @@ async fn a_result_that_outlasts_its_message_still_makes_a_repeat() {
 }
 
 #[tokio::test]
+async fn another_group_keeps_a_job_only_while_its_lease_runs() {
+    let rig = rig();
+    create(&rig, &Settings::default()).await;
+    rig.group("stray").await;
+    rig.send("t", "done").await;
+    assert_eq!(rig.pop("stray", "t", 1, 100 * HOUR).await.len(), 1);
+    end(&rig, JobOutcome::Succeed).await;
+    assert_eq!(next_round(&rig).await.moved, 1);
+    assert_eq!(next_round(&rig).await.moved, 0);
+    assert!(rig.pop("stray", "t", 1, HOUR).await.is_empty());
+}
+
+#[tokio::test]
 async fn a_snooze_of_a_year_outlasts_retention() {
     let mut rig = rig();
     create(&rig, &Settings::default()).await;
