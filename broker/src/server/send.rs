@@ -90,10 +90,13 @@ pub(super) async fn send(
         reconsume_times: header.reconsume_times.unwrap_or(0),
         messages,
     };
-    if topic.starts_with('%') && command.ext.get(UNVERIFIED_ORIGIN).is_some() {
-        send.messages.iter_mut().for_each(|one| origin::mark_unverified(&mut one.properties));
-        // A redrive returns such a message to the retry topic, even if it goes past it now.
-        Box::pin(broker.core().state.create_future_topic(&topic)).await?;
+    if topic.starts_with('%') {
+        broker.core().append.admit_direct_send(&send)?;
+        if command.ext.get(UNVERIFIED_ORIGIN).is_some() {
+            send.messages.iter_mut().for_each(|one| origin::mark_unverified(&mut one.properties));
+            // A redrive returns such a message to the retry topic, even if it goes past it now.
+            Box::pin(broker.core().state.create_future_topic(&topic)).await?;
+        }
     }
     if is_from_rocketmq(command) {
         let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);

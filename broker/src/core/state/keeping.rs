@@ -61,7 +61,8 @@ impl State {
 
     /// Returns whether a topic has the results, retries or dead letters of a group.
     ///
-    /// They end deliveries, so they are never refused. The group's own topics answer for them.
+    /// They end deliveries, so only a producer's own sends to them are ever refused. The group's
+    /// own topics answer for the rest.
     pub(in crate::core) fn ends_deliveries(&self, topic: &TopicInfo) -> bool {
         let name = &topic.config.topic_name;
         let owner = name.strip_prefix(DLQ_PREFIX).or_else(|| name.strip_prefix(RETRY_PREFIX));

@@ -42,6 +42,17 @@ async fn the_largest_topic_is_refused_first() {
 }
 
 #[tokio::test]
+async fn a_full_log_refuses_a_producers_retries_and_dead_letters_but_not_a_consumers() {
+    for topic in ["%RETRY%g", "%DLQ%g"] {
+        let rig = shared_log().await;
+        rig.topic(topic, 1).await;
+        let (sent, reason) = flood(&rig, &message(topic, BODY, &[])).await;
+        assert!(sent > 0 && reason.contains(topic), "{sent} sent: {reason}");
+        rig.ok(message(topic, BODY, &[(properties::RETRY_TOPIC, "t")])).await;
+    }
+}
+
+#[tokio::test]
 async fn a_cancelled_flood_gives_its_space_back_without_a_worker() {
     for delay in [&[][..], &LATER[..]] {
         let rig = shared_log().await;

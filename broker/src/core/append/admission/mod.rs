@@ -31,6 +31,7 @@ use waybill_protocol::internal::job_queue::is_queue_topic;
 use waybill_protocol::internal::shell::quote;
 use waybill_protocol::internal::unfinished::{DEPTH, MAX_BYTES, MAX_JOBS};
 use waybill_protocol::message::properties;
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 
 use self::holder::SpaceHolder;
 pub(in crate::core) use self::log_space::LogSpace;
@@ -93,8 +94,7 @@ impl Appender {
         topic: &TopicInfo,
         send: &Send,
     ) -> Result<Option<Box<Reservation>>, BrokerError> {
-        let sizes = send.messages.iter().map(|it| it.body.len() + it.properties.len());
-        let bytes = sizes.map(|bytes| (bytes + OVERHEAD_BYTES) as u64).sum();
+        let bytes = stored_bytes(send);
         let sent = Usage { jobs: send.messages.len() as u64, bytes };
         let mut reservation = None;
         if let Some(limits) = self.limits(topic) {
@@ -115,6 +115,40 @@ impl Appender {
             self.admission.space.lock().spend(bytes);
         }
         Ok(reservation)
+    }
+
+    /// Refuses a producer's own send to a group's retries or dead letters once the log is full.
+    ///
+    /// These topics have no share, because they end deliveries. So does a client that sends a
+    /// failed message itself after its send-back has failed, and it states origin or attempts.
+    #[cold]
+    pub(crate) fn admit_direct_send(&self, send: &Send) -> Result<(), BrokerError> {
+        let name = &send.topic;
+        let has_origin = |message: &OutgoingMessage| {
+            properties::get(&message.properties, properties::RETRY_TOPIC).is_some()
+        };
+        if !self.is_at_limit()
+            || !(name.starts_with(DLQ_PREFIX) || name.starts_with(RETRY_PREFIX))
+            || send.reconsume_times > 0
+            || send.messages.iter().all(has_origin)
+        {
+            return Ok(());
+        }
+        let Some(topic) = self.state.catalog.topic(name) else { return Ok(()) };
+        let keeps = topic.config.keeps_unfinished() || self.state.kept_letters(&topic, 0).is_some();
+        if !keeps || !self.state.ends_deliveries(&topic) {
+            return Ok(());
+        }
+        let mut space = self.admission.space.lock();
+        if !space.has_allowance() {
+            return Err(BrokerError::TopicFull(format!(
+                "topic {name} keeps unfinished messages, and the log has reached \
+                 diskMaxUsedSpaceRatio or logBytesMax; let consumers catch up, redrive or dismiss \
+                 dead letters, or give the log more space"
+            )));
+        }
+        space.spend(stored_bytes(send));
+        Ok(())
     }
 
     /// Counts another broker's messages as sends, so that a transfer stops where those would.
@@ -242,6 +276,11 @@ impl Appender {
         self.admission.space.lock().renew(space);
         self.admission.limit.store(limit, Relaxed);
     }
+}
+
+fn stored_bytes(send: &Send) -> u64 {
+    let sizes = send.messages.iter().map(|message| message.body.len() + message.properties.len());
+    sizes.map(|bytes| (bytes + OVERHEAD_BYTES) as u64).sum()
 }
 
 fn depth_of(message: &OutgoingMessage) -> usize {
