@@ -16,6 +16,7 @@ import org.slf4j.MDC;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Scope;
 import org.springframework.context.annotation.ScopedProxyMode;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -85,7 +86,16 @@ public class Beans {
     @Autowired SelfInjected self;
   }
 
+  static class Ledger {
+    @Transactional
+    public void book(Job job) {
+      Writer.insert(job);
+    }
+  }
+
+  @Import(Ledger.class)
   static class Writer {
+    @Autowired Ledger ledger;
     @Autowired DataSourceTransactionManager manager;
     @Autowired WaybillClient client;
 
@@ -114,6 +124,16 @@ public class Beans {
         outside.executeWithoutResult(_ -> job.gather("one", List.of(child)));
       } catch (Snooze snooze) {
         insert(job);
+      }
+    }
+
+    @WaybillJob(queue = "writer")
+    public void delegated(Job job) {
+      Call<Void> child = client.queue("writer").job("step", Void.class, Void.class).call(null);
+      try {
+        job.gather("one", List.of(child));
+      } catch (Snooze snooze) {
+        ledger.book(job);
       }
     }
 
@@ -160,7 +180,8 @@ public class Beans {
     show("rows after a stop, interface", () -> rowsAfterStop(StoppedTask.class));
     show("rows after a stop, self-injected", () -> rowsAfterStop(SelfInjected.class));
     try (var context = start(Writer.class)) {
-      for (String function : List.of("save", "gather", "caught", "step", "opaque", "huge")) {
+      for (String function :
+          List.of("save", "gather", "caught", "delegated", "step", "opaque", "huge")) {
         show(function, () -> endAndRows(function));
       }
     }

@@ -112,6 +112,7 @@ def test_proxies_and_transactions(folder, site, database, version):
         "save: failed with rows: 0",
         "gather: failed with rows: 0",
         "caught: succeeded with rows: 0",
+        "delegated: succeeded with rows: 0",
         "step: succeeded with rows: 1",
         "opaque: failed with rows: 0",
         "huge: failed with rows: 0",

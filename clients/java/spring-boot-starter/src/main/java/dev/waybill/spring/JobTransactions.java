@@ -2,6 +2,10 @@ package dev.waybill.spring;
 
 import dev.waybill.Fail;
 import dev.waybill.Job;
+import dev.waybill.Snooze;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.Callable;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
@@ -12,15 +16,42 @@ import org.springframework.aop.support.DefaultPointcutAdvisor;
 import org.springframework.aop.support.annotation.AnnotationMatchingPointcut;
 import org.springframework.beans.factory.config.SmartInstantiationAwareBeanPostProcessor;
 import org.springframework.transaction.NoTransactionException;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Keeps a job's state and checkpoints in agreement with what Spring's transactions commit. */
 final class JobTransactions implements SmartInstantiationAwareBeanPostProcessor {
+  /** Code that has caught the wait of a join may have written on a false answer. */
+  private static final class WaitGuard implements TransactionExecutionListener {
+    /** Spring rolls back if this throws. */
+    @Override
+    public void beforeCommit(TransactionExecution transaction) {
+      JobMethod.Running running = JobMethod.RUNNING.get();
+      if (running != null && running.job().awaitsChildren() && !transaction.isReadOnly()) {
+        throw new Snooze(Duration.ZERO);
+      }
+    }
+  }
+
   private final Advisor advisor =
       new DefaultPointcutAdvisor(
           new AnnotationMatchingPointcut(null, WaybillJob.class, true),
           (MethodInterceptor) JobTransactions::invoke);
+
+  /** Only its manager sees every transaction, also that of another bean or of a template. */
+  @Override
+  public Object postProcessBeforeInitialization(Object bean, String name) {
+    if (bean instanceof AbstractPlatformTransactionManager manager) {
+      List<TransactionExecutionListener> listeners =
+          new ArrayList<>(manager.getTransactionExecutionListeners());
+      listeners.addFirst(new WaitGuard());
+      manager.setTransactionExecutionListeners(listeners);
+    }
+    return bean;
+  }
 
   /** The last advice of a proxy runs inside its transaction. */
   @Override
@@ -71,7 +102,7 @@ final class JobTransactions implements SmartInstantiationAwareBeanPostProcessor 
       }
       throw error;
     } finally {
-      // A method that has caught the wait of a join may have written on a false answer.
+      // This also holds for a manager that is no bean, and so has no guard.
       if (running.job().awaitsChildren()) {
         markTransaction();
       }
