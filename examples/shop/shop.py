@@ -24,6 +24,12 @@ def start() -> None:
         connection.execute(sqlalchemy.text("create table if not exists charges (cents integer)"))
 
 
+def commit(own: Session) -> None:
+    # After a caught SQL error, PostgreSQL would roll back in silence. This fails instead.
+    own.scalar(sqlalchemy.text("select 1"))
+    own.commit()
+
+
 @payments.around_job
 @mails.around_job
 @contextlib.contextmanager
@@ -33,9 +39,10 @@ def scope(job: waybill.Job) -> Iterator[None]:
         try:
             with Session(database) as own:
                 session.set(own)
-                job.before_save(own.commit)  # A checkpoint or a child counts on the rows so far.
+                # A checkpoint or a child counts on the rows so far.
+                job.before_save(lambda: commit(own))
                 yield
-                own.commit()
+                commit(own)
         except Exception as error:
             sentry_sdk.capture_exception(error)
             raise

@@ -60,6 +60,16 @@ const SERVICE_CALLER = `
   console.log((await long.status()).state); // cancelled
   console.log(await (await film.send({ parts: 3 })).result()); // 3`;
 
+const CAUGHT_SQL_ERROR = `
+  const careless = ledger.job("careless", async ({ saves }, job) => {
+    await session.getStore().exec("select 1 / 0").catch(() => {});
+    if (saves) await job.save(1).then(() => console.log("saved"));
+  });
+  const runs = [await careless.send({ saves: true }), await careless.send({ saves: false })];
+  await ledger.drain();
+  for (const run of runs) console.log((await run.status()).state);
+  await database.close();`;
+
 describe("the package", { concurrency: 2 }, () => {
   it("compiles and runs the guide and the example", async (t) => {
     const scene = await Scene.open(t, server);
@@ -132,6 +142,17 @@ describe("the package", { concurrency: 2 }, () => {
     const worker = scene.start(folder, ["bundle.cjs"]);
     await worker.succeeds();
     assert.equal(await run.result(), worker.child.pid);
+  });
+
+  it("has a database hook in its guide that fails after a caught SQL error", async (t) => {
+    const scene = await Scene.open(t, server);
+    const page = readFileSync(join(ROOT, "docs/guide/hooks.md"), "utf8");
+    const blocks = Array.from(page.matchAll(BLOCK), (block) => block[2] ?? "");
+    const recipe = blocks.find((code) => code.includes("beforeSave")) ?? "";
+    const hook = recipe.slice(0, recipe.indexOf("const book ="));
+    const script = hook.replace('"ledger"', `"${scene.name}", { retries: 0 }`) + CAUGHT_SQL_ERROR;
+    const folder = install({ "careless.ts": script });
+    assert.equal(await scene.start(folder, ["careless.ts"]).succeeds(), "failed\nfailed\n");
   });
 
   it("exports the guide's names, and the same classes to import and require", async () => {
