@@ -199,3 +199,33 @@ def test_a_hook_sees_the_wait_that_its_function_has_caught(site: Site) -> None:
     queue.drain(raise_errors=True)
     reaches(run, "snoozed")
     assert set(seen) == {"rollback"} and len(site.job(run.id)["waitsFor"]) == 2
+
+
+def test_a_join_in_flight_commits_nothing_after_a_caught_wait(site: Site) -> None:
+    queue, rows = site.queue(), []
+    echo = echo_on(site.queue("children"))
+
+    @queue.job
+    async def parent(job: waybill.Job) -> None:
+        pending: list[str] = []
+
+        async def commit() -> None:
+            if asyncio.current_task() is slow:
+                await asyncio.sleep(0.5)
+            rows.extend(pending)
+
+        async def make_calls() -> list[waybill.Call[Any]]:
+            try:
+                await job.agather("inner", [echo.call(1)])
+            except waybill.Snooze:
+                pending.append("a false answer")
+            return []
+
+        job.before_save(commit)
+        slow = asyncio.create_task(job.agather("list", [echo.call(2)]))
+        await asyncio.gather(slow, job.agather("made", make_calls), return_exceptions=True)
+
+    run = parent.send()
+    queue.drain(raise_errors=True)
+    reaches(run, "snoozed")
+    assert not rows and len(site.job(run.id)["waitsFor"]) == 2

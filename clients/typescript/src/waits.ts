@@ -25,6 +25,8 @@ export class Waits {
   /** The joins that talk to the server, and those that have yet to answer the handler. */
   readonly #inFlight = new Set<Promise<unknown>>();
   readonly #open = new Set<Promise<unknown>>();
+  /** The joins in flight that have a list, and so surround no other join. */
+  readonly #lists = new Set<Promise<unknown>>();
   /** The number of functions that are making the calls of a join. */
   #makers = 0;
   #lull: Promise<void> | undefined;
@@ -64,11 +66,15 @@ export class Waits {
     const given = typeof calls === "function" ? () => this.#make(calls) : calls;
     const join = new Join(this.parent, name, given);
     this.#checkName(name, calls);
-    const children = await track(this.#inFlight, join.children());
+    let flight = join.children();
+    if (typeof calls !== "function") flight = track(this.#lists, flight);
+    const children = await track(this.#inFlight, flight);
     if (children) return children;
     this.#unfinished.add(name);
     // The wait lets no further join begin, so the handler's other branches go first.
     if (isPatient) await (this.#lull ??= this.#awaitLull());
+    // Such a join would otherwise commit what the handler writes after it has caught the wait.
+    while (this.#lists.size > 0) await Promise.allSettled(this.#lists);
     const wait = new Waiting(name);
     metWaits.set(this.parent.message, wait);
     throw wait;

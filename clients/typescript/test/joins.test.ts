@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { Client, Fail, type Job, JobFailed, type JobFunction, Queue } from "waybill-queue";
 import { range, standalone, until } from "./processes.js";
 import { failureOf, reaches, Scene } from "./scene.js";
@@ -57,6 +58,25 @@ describe("a join", { concurrency: 4 }, () => {
     await scene.queue.drain();
     assert.equal(await part.get(`${run.id}/c/0`).result(), 2);
     assert.equal((await scene.queue.counts()).succeeded, 2);
+  });
+
+  it("commits nothing after another branch has caught its wait", async (t) => {
+    const scene = await Scene.open(t, server);
+    const part = scene.otherQueue("other").job("part", () => 1);
+    const events: string[] = [];
+    const whole = scene.queue.job("whole", async (_, job) => {
+      job.beforeSave(() => events.push("commit"));
+      const make = async () => {
+        await job.gather("b", [part.call()]).catch(() => events.push("caught"));
+        return [part.call()];
+      };
+      await Promise.allSettled([job.gather("a", [part.call()]), job.gather("c", make)]);
+    });
+    scene.loses = ({ path }) => path.endsWith("/joins/a") && setTimeout(300, false);
+    const run = await whole.send();
+    await scene.queue.drain();
+    await reaches(part.get(`${run.id}/a/0`), "waiting");
+    assert.deepEqual(events.slice(0, 3), ["commit", "commit", "caught"]);
   });
 
   it("runs children of children with one slot, and uses no attempt", async (t) => {

@@ -44,8 +44,9 @@ class Join:
     async def run(self) -> list[Fields]:
         """Returns the end of every child, or raises `Waiting`, `Fail` or `Stopped`."""
         # A join inside a function that makes calls would wait for the join around it.
-        is_patient = not (self._is_blocking or self._waits.makers)
-        with contextlib.nullcontext() if self._is_blocking else self._waits.in_flight():
+        is_patient = not self._waits.makers
+        in_flight = self._waits.in_blocking_flight if self._is_blocking else self._waits.in_flight
+        with in_flight(self._make is None):
             answer = await self._advance()
             if answer["state"] == "ended":
                 return await self._children(answer)
@@ -54,9 +55,11 @@ class Join:
                 "cannot join job %s: %s; retrying", self._parent.message.message_id, obstacle
             )
         self._waits.add_unfinished(self._name)
-        if is_patient:
-            # The wait cancels the other tasks of a group, and lets no further join begin.
-            await self._waits.lull()
+        # The wait cancels the other tasks of a group, and lets no further join begin or commit.
+        if self._is_blocking:
+            self._waits.block_until_lull()
+        else:
+            await self._waits.lull(is_patient)
         raise self._waits.meet()
 
     def _take(self, calls: list[Call[Any]]) -> None:
@@ -86,7 +89,9 @@ class Join:
             with self._waits.making():
                 self._take(await make_calls(self._make, self._is_blocking))
             self._waits.raise_if_met()
-        if answer["state"] == "new":
+        if answer["state"] == "new" and self._parent.commits:
+            # A wait can still overtake this join, as that of a thread does one under asyncio.
+            self._waits.raise_if_met()
             await self._parent.commit(self._is_blocking)  # The children may read the parent's rows.
         while answer["state"] == "new":
             answer = await self._give("children", first)

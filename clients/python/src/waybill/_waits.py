@@ -2,11 +2,14 @@
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import Iterator
 
 from ._outcomes import Snooze
 
 AWAITED_MAX = 256
+# A thread notices an interrupt only between two waits.
+INTERRUPT_CHECK_S = 0.1
 
 
 class Waiting(Snooze):
@@ -25,9 +28,10 @@ class Waits:
         # By the join's name: a value that differs if its calls do.
         self.shapes: dict[str, object] = {}
         self._unfinished: list[str] = []
-        # The number of joins that talk to the server under asyncio, and the end of the last.
-        self._flights = 0
-        self._landed: asyncio.Event | None = None
+        # The joins that talk to the server under asyncio: the end of each, and if it has a list.
+        self._flights: dict[asyncio.Event, bool] = {}
+        # The end of each blocking join that has a list.
+        self._blocking_flights: list[threading.Event] = []
         # The number of functions that are making the calls of a join.
         self.makers = 0
         # From then on, the job's code may take the wait for an answer, such as a child's failure.
@@ -47,21 +51,43 @@ class Waits:
             raise self.meet()
 
     @contextlib.contextmanager
-    def in_flight(self) -> Iterator[None]:
-        landed = self._landed = self._landed or asyncio.Event()
-        self._flights += 1
+    def in_flight(self, has_list: bool) -> Iterator[None]:
+        landed = asyncio.Event()
+        self._flights[landed] = has_list
         try:
             yield
         finally:
-            self._flights -= 1
-            if not self._flights:
-                self._landed = None
-                landed.set()
+            del self._flights[landed]
+            landed.set()
 
-    async def lull(self) -> None:
-        """Returns when no join is in flight, and the answer of none has begun another."""
-        while self._landed:
-            await self._landed.wait()
+    async def lull(self, is_patient: bool) -> None:
+        """Returns when no join is in flight, and the answer of none has begun another.
+
+        Without patience, only joins with a list count, since those surround no other join.
+        """
+        while True:
+            flights = reversed(self._flights.items())
+            last = next((end for end, has_list in flights if has_list or is_patient), None)
+            if last is None:
+                return
+            await last.wait()
+
+    @contextlib.contextmanager
+    def in_blocking_flight(self, has_list: bool) -> Iterator[None]:
+        landed = threading.Event()
+        try:
+            if has_list:
+                self._blocking_flights.append(landed)
+            yield
+        finally:
+            if landed in self._blocking_flights:
+                self._blocking_flights.remove(landed)
+            landed.set()
+
+    def block_until_lull(self) -> None:
+        """Returns when no other thread has a join with a list in flight."""
+        while ends := self._blocking_flights.copy():
+            ends[-1].wait(INTERRUPT_CHECK_S)
 
     @contextlib.contextmanager
     def making(self) -> Iterator[None]:

@@ -38,12 +38,7 @@ final class Join<R, E extends Exception> {
   static <R> List<Run<R>> gather(Job parent, String name, List<Call<R>> calls) {
     RemoteQueue queue = (calls.isEmpty() ? parent.queue : calls.get(0).queue).remote;
     Join<R, RuntimeException> join = new Join<>(parent, name, queue, null);
-    join.take(calls);
-    if (!calls.isEmpty()) {
-      parent.waits.checkName(
-          name, calls.stream().map(call -> call.fields.deepCopy().retain("tag", "body")).toList());
-    }
-    List<JsonNode> ends = parent.waits.await(name, join::ends);
+    List<JsonNode> ends = parent.waits.await(name, true, () -> join.endsOf(calls));
     return IntStream.range(0, ends.size())
         .mapToObj(index -> Run.ended(queue, join.calls.get(index).resultType, ends.get(index)))
         .toList();
@@ -56,7 +51,16 @@ final class Join<R, E extends Exception> {
     Join<R, Exception> join = new Join<>(parent, name, function.queue.remote, maker::call);
     // Calls that a function makes cannot be compared, so each function counts as others.
     parent.waits.checkName(name, join);
-    return parent.waits.await(name, join::ends).stream().map(function::childOf).toList();
+    return parent.waits.await(name, false, join::ends).stream().map(function::childOf).toList();
+  }
+
+  private Optional<List<JsonNode>> endsOf(List<Call<R>> given) throws E {
+    take(given);
+    if (!calls.isEmpty()) {
+      parent.waits.checkName(
+          name, calls.stream().map(call -> call.fields.deepCopy().retain("tag", "body")).toList());
+    }
+    return ends();
   }
 
   private void take(List<Call<R>> given) {
@@ -111,6 +115,7 @@ final class Join<R, E extends Exception> {
     if (maker != null) {
       take(parent.waits.make(maker));
     }
+    parent.waits.throwIfMet(); // An interrupted thread meets its wait at once.
     parent.commit(); // The children may read the parent's rows.
     List<ObjectNode> messages = calls.stream().map(call -> call.message(Map.of())).toList();
     JsonNode answer = Json.object();

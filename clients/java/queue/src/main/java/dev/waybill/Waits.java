@@ -28,6 +28,9 @@ final class Waits {
 
   private int makers;
 
+  /** The joins in flight that have a list, and so surround no other join. */
+  private int lists;
+
   /** The handler has got a wait. It may take that for an answer, since a catch takes it too. */
   private volatile boolean isMet;
 
@@ -53,18 +56,21 @@ final class Waits {
   }
 
   /** Makes the requests of a join, and returns its children. Without any, it throws the wait. */
-  <T, E extends Exception> T await(String name, Work<Optional<T>, E> requests) throws E {
+  <T, E extends Exception> T await(String name, boolean hasList, Work<Optional<T>, E> requests)
+      throws E {
     boolean isPatient;
     synchronized (this) {
+      throwIfMet();
       // A join inside a function that makes calls would wait for the join around it.
       isPatient = makers == 0;
       inFlight++;
+      lists += hasList ? 1 : 0;
     }
     Optional<T> children;
     try {
       children = requests.get();
     } finally {
-      land();
+      land(hasList);
     }
     return children.orElseThrow(() -> meet(name, isPatient));
   }
@@ -85,16 +91,17 @@ final class Waits {
     makers += change;
   }
 
-  private synchronized void land() {
+  private synchronized void land(boolean hasList) {
     inFlight--;
+    lists -= hasList ? 1 : 0;
     notifyAll();
   }
 
   private synchronized Snooze meet(String name, boolean isPatient) {
     unfinished.add(name);
     try {
-      // The wait may cancel the handler's other threads, and lets no further join begin.
-      while (isPatient && inFlight > 0) {
+      // The wait may cancel the handler's other threads, and lets no further join begin or commit.
+      while (lists > 0 || (isPatient && inFlight > 0)) {
         wait();
       }
     } catch (InterruptedException stop) {

@@ -7,6 +7,7 @@ import dev.waybill.Call;
 import dev.waybill.Fail;
 import dev.waybill.JobFunction;
 import dev.waybill.Run;
+import dev.waybill.Snooze;
 import dev.waybill.Status;
 import dev.waybill.Worker;
 import io.opentelemetry.api.trace.Span;
@@ -20,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
@@ -141,6 +143,44 @@ class HandlerTest extends WithServer {
     try (Worker worker = Worker.builder(queue).start()) {
       assertEquals(List.of(1, 2), parent.send(null).result());
     }
+  }
+
+  @Test
+  void joinInFlightCommitsBeforeAnotherThrowsItsWait() throws Exception {
+    List<String> events = new CopyOnWriteArrayList<>();
+    CompletableFuture<Void> committing = new CompletableFuture<>();
+    List<Call<Integer>> calls = List.of(count.call(new Count(1)));
+    count.handle((arguments, job) -> arguments.number());
+    parent.handle(
+        (none, job) -> {
+          if (committing.isDone()) {
+            return "woken";
+          }
+          job.beforeSave(
+              () -> {
+                if (committing.complete(null)) {
+                  LockSupport.parkNanos(Duration.ofMillis(500).toNanos());
+                  events.add("commit");
+                }
+              });
+          CompletableFuture.runAsync(() -> job.gather("list", calls));
+          committing.join();
+          return job.gather(
+              "made",
+              count,
+              () -> {
+                try {
+                  job.gather("inner", calls);
+                } catch (Snooze snooze) {
+                  events.add("caught");
+                }
+                return calls;
+              });
+        });
+    try (Worker worker = Worker.builder(queue).start()) {
+      assertEquals("woken", parent.send(null).result());
+    }
+    assertEquals(List.of("commit", "caught"), events);
   }
 
   @Test
