@@ -17,8 +17,12 @@ from support import Site, echo_on, reaches
 LONG = 10**30
 
 
-def call(body: object, tag: str = "f", **fields: str) -> dict[str, object]:
+def call(body: object, tag: str = "f", **fields: object) -> dict[str, object]:
     return {"tag": tag, "body": body if isinstance(body, str) else json.dumps(body), **fields}
+
+
+def noted(**metadata: str) -> dict[str, object]:
+    return call({}, properties={f"waybill-meta-{key}": text for key, text in metadata.items()})
 
 
 class Parent:
@@ -65,6 +69,15 @@ def test_the_same_calls_are_matched_and_others_are_named(site: Site) -> None:
         ([call([LONG]), call([LONG + 1])], [call([LONG + 1]), call([LONG])], [1, 0]),
         ([call({"a": LONG}), two], [two, call({"a": LONG + 1})], "in the argument a"),
         (tenants, tenants[::-1], [1, 0]),
+        ([call({})], tenants[:1], "in the tenant"),
+        (tenants[:1], [call({})], "in the tenant"),
+        ([call({})], [call({}, messageGroup="k")], "in the order key"),
+        # Metadata tells equal calls apart, and fails none.
+        ([noted(u="a"), noted(u="b")], [noted(u="b"), noted(u="a")], [1, 0]),
+        ([noted(u="a"), noted()], [noted(), noted(u="b")], [1, 0]),
+        ([noted(u="a", r="1"), noted(u="b", r="1")], [noted(u="b"), noted(u="a")], [1, 0]),
+        ([noted(u="a", r="1"), noted(u="b")], [noted(u="b", r="2"), noted(u="a", r="2")], [1, 0]),
+        ([noted(r="1"), noted(r="2")], [noted(r="3"), noted(r="4")], [0, 1]),
         # In the rollout of an added argument, either run can be the newer one.
         ([one, two], more, [1, 0]),
         (more, [one, two], [1, 0]),

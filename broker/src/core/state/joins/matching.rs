@@ -1,8 +1,11 @@
 //! Finds the child of each call that a later run of a parent makes. Pure.
 //!
-//! Two calls are the same if function, arguments, tenant and order key are. Equal calls get their
-//! children in order. An argument that only one of the two runs ever gives to a function is left
-//! out: a deploy has added it, and during its rollout either run can be the newer one.
+//! Two calls are the same if function, arguments, tenant and order key are. An argument that only
+//! one of the two runs ever gives to a function is left out: a deploy has added it, and during its
+//! rollout either run can be the newer one.
+//!
+//! Properties, such as metadata, only choose among the children of equal calls, since they may
+//! change from run to run. Where they do not tell calls apart, those get their children in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -14,6 +17,8 @@ use waybill_protocol::internal::raw_json::parts;
 
 /// A body with more arguments is data, and is compared as a whole. This bounds the memory.
 const ARGUMENTS_MAX: usize = 64;
+/// Further properties of a call are not compared. This bounds the memory.
+const PROPERTIES_MAX: usize = 64;
 /// Deeper values are compared as they were written. This bounds the stack and the time.
 const DEPTH_MAX: usize = 16;
 /// The most characters of a name in an error.
@@ -28,6 +33,52 @@ struct Call {
     function: Digest,
     /// Names and values.
     fields: Box<[(Digest, Digest)]>,
+    /// Sorted, so that their order does not count.
+    properties: Box<[Property]>,
+}
+
+/// A property in the calls of one function.
+#[derive(Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+struct Property {
+    name: Digest,
+    name_and_value: Digest,
+}
+
+/// A call that no round has matched yet.
+struct Unmatched<'a> {
+    index: u32,
+    /// Of all that must be the same.
+    digest: Digest,
+    call: &'a Call,
+}
+
+/// The properties that one round of matching compares. Each round takes what the last has left.
+#[derive(Clone, Copy)]
+enum Round {
+    /// Those whose names both runs have. Only the stored calls have passed hooks and the sidecar.
+    SharedNames,
+    /// Those whose values both runs have too, which leaves out the id of a request.
+    SharedValues,
+    NoProperties,
+}
+
+impl Round {
+    /// Returns what both runs must have for the property to count.
+    fn mark(self, property: &Property) -> Option<Digest> {
+        match self {
+            Self::SharedNames => Some(property.name),
+            Self::SharedValues => Some(property.name_and_value),
+            Self::NoProperties => None,
+        }
+    }
+
+    fn marks(self, calls: &[Unmatched<'_>]) -> BTreeSet<Digest> {
+        let properties = calls.iter().flat_map(|entry| entry.call.properties.iter());
+        let mut marks = BTreeSet::new();
+        // Unlike `collect`, this keeps no list of the repeats.
+        marks.extend(properties.filter_map(|property| self.mark(property)));
+        marks
+    }
 }
 
 /// The calls of one run.
@@ -82,26 +133,17 @@ impl Matching {
     /// Returns the index of each given call's child, or else the first difference in words.
     pub(in crate::core) fn order(&self, prefix: &str) -> Result<Vec<u32>, String> {
         let added = self.added_names();
-        let digest = |call: &Call| self.hasher.hash_one((call.function, compared(call, &added)));
-        let mut free = BTreeSet::from_iter(self.stored.calls.iter().map(digest).zip(0..=u32::MAX));
-        let mut order = Vec::with_capacity(self.given.calls.len());
-        let mut stranger = None;
-        for (index, call) in self.given.calls.iter().enumerate() {
-            let wanted = digest(call);
-            if let Some(found) = free.range((wanted, 0)..=(wanted, u32::MAX)).next().copied() {
-                free.remove(&found);
-                order.push(found.1);
-            } else {
-                stranger = stranger.or(Some((index, call)));
-            }
+        let mut stored = self.unmatched(&self.stored, &added);
+        let mut given = self.unmatched(&self.given, &added);
+        let mut order = vec![0; given.len()];
+        for round in [Round::SharedNames, Round::SharedValues, Round::NoProperties] {
+            stored = self.match_round(round, stored, &mut given, &mut order);
         }
-        let Some((index, call)) = stranger else { return Ok(order) };
+        let Some(&Unmatched { index, call, .. }) = given.first() else { return Ok(order) };
         let function = self.word(call.function);
         let lack = format!("call {index}, of {function}, has no child");
-        let unasked = free.iter().map(|(_, child)| *child).min();
-        let Some((child, other)) =
-            unasked.and_then(|child| Some((child, self.stored.calls.get(child as usize)?)))
-        else {
+        let unasked = stored.iter().min_by_key(|entry| entry.index);
+        let Some(&Unmatched { index: child, call: other, .. }) = unasked else {
             return Err(lack);
         };
         let id = child_id(prefix, child);
@@ -113,6 +155,48 @@ impl Matching {
         let names = own.symmetric_difference(&others).map(|(name, _)| self.word(*name));
         let names = Vec::from_iter(BTreeSet::from_iter(names)).join(", ");
         Err(format!("{lack}, and child {id} differs from it in {names}"))
+    }
+
+    fn unmatched<'a>(
+        &self,
+        run: &'a Run,
+        added: &BTreeSet<(Digest, Digest)>,
+    ) -> Vec<Unmatched<'a>> {
+        let entries = run.calls.iter().zip(0..=u32::MAX).map(|(call, index)| {
+            let digest = self.hasher.hash_one((call.function, compared(call, added)));
+            Unmatched { index, digest, call }
+        });
+        entries.collect()
+    }
+
+    /// Moves the given calls that find a child into `order`. Returns the stored calls left over.
+    fn match_round<'a>(
+        &self,
+        round: Round,
+        stored: Vec<Unmatched<'a>>,
+        given: &mut Vec<Unmatched<'_>>,
+        order: &mut [u32],
+    ) -> Vec<Unmatched<'a>> {
+        let shared = &round.marks(&stored) & &round.marks(given);
+        let digest = |entry: &Unmatched<'_>| {
+            let all = entry.call.properties.iter();
+            let counted = all
+                .filter(|property| round.mark(property).is_some_and(|mark| shared.contains(&mark)));
+            self.hasher.hash_one((entry.digest, Vec::from_iter(counted)))
+        };
+        let keyed = stored.into_iter().map(|entry| ((digest(&entry), entry.index), entry));
+        let mut free = BTreeMap::from_iter(keyed);
+        given.retain(|entry| {
+            let wanted = digest(entry);
+            let found = free.range((wanted, 0)..=(wanted, u32::MAX)).next().map(|(key, _)| *key);
+            let Some(key) = found else { return true };
+            free.remove(&key);
+            if let Some(child) = order.get_mut(entry.index as usize) {
+                *child = key.1;
+            }
+            false
+        });
+        free.into_values().collect()
     }
 
     /// Returns the functions and names that a deploy has added.
@@ -137,9 +221,8 @@ impl Matching {
         let whole = if members.is_some() { None } else { Some((text("body"), text("bodyBase64"))) };
         let mut fields = vec![(self.name("the body", None), self.hasher.hash_one(whole))];
         for (field, word) in [("tenant", "the tenant"), ("messageGroup", "the order key")] {
-            if let Some(value) = text(field) {
-                fields.push((self.name(word, None), self.hasher.hash_one(value)));
-            }
+            // Every call has both, so that neither counts as added by a deploy.
+            fields.push((self.name(word, None), self.hasher.hash_one(text(field))));
         }
         for (name, value) in members.unwrap_or_default() {
             fields.push((self.name("the argument", Some(&name)), self.digest(value, DEPTH_MAX)));
@@ -148,7 +231,18 @@ impl Matching {
             Some(tag) => self.name("the function", Some(tag)),
             None => self.name("no function", None),
         };
-        Call { function, fields: fields.into() }
+        Call { function, fields: fields.into(), properties: self.properties_of(send, function) }
+    }
+
+    fn properties_of(&self, send: &Value, function: Digest) -> Box<[Property]> {
+        let all = send.get("properties").and_then(Value::as_object).into_iter().flatten();
+        let properties = all.take(PROPERTIES_MAX).map(|(name, value)| Property {
+            name: self.hasher.hash_one((function, name)),
+            name_and_value: self.hasher.hash_one((function, name, value.as_str())),
+        });
+        let mut properties = Vec::from_iter(properties);
+        properties.sort_unstable();
+        properties.into()
     }
 
     fn name(&mut self, kind: &str, name: Option<&str>) -> Digest {
