@@ -91,6 +91,17 @@ pub(super) async fn import(
         };
         outcomes.push(Leftover::SkippedTopics.outcome(args, topic, reason));
     }
+    for group in &plan.skipped_groups {
+        let reason = match count_unfinished(source, group, plan).await {
+            Ok(0) => continue,
+            Ok(count) => {
+                let messages = counted(count, "unfinished message", "unfinished messages");
+                format!("the group is left out, but has {messages} at {}", source.address)
+            }
+            Err(error) => format!("cannot count its messages: {}", error.message()),
+        };
+        outcomes.push(Leftover::SkippedGroups.outcome(args, group, reason));
+    }
     let mut topics: Vec<_> =
         plan.topics.iter().map(|(topic, _)| topic.topic_name.clone()).collect();
     for &group in &imported {
@@ -275,6 +286,27 @@ async fn count_unconsumed(
         let slowest = groups.values().map(|one| one.get(&id).copied().unwrap_or(0)).min();
         let first = slowest.unwrap_or(0).max(offsets.start);
         count = count.saturating_add(offsets.end.saturating_sub(first).max(0));
+    }
+    Ok(count)
+}
+
+/// Counts the backlog of a group, its retries and its dead letters.
+async fn count_unfinished(broker: &Broker, group: &str, plan: &Plan) -> Result<i64, Failure> {
+    let mut by_topic: BTreeMap<String, Offsets> = BTreeMap::new();
+    for (topic, groups) in &plan.positions {
+        if let Some(offsets) = groups.get(group) {
+            by_topic.insert(topic.clone(), offsets.clone());
+        }
+    }
+    for (queue, row) in table(broker, offsets::of_group(group, None)).await? {
+        by_topic.entry(queue.topic).or_default().insert(queue.queue_id, row.consumer_offset);
+    }
+    // A dead letter is unfinished even if the group has read it.
+    by_topic.insert(dlq_topic(group), Offsets::new());
+    let mut count: i64 = 0;
+    for (topic, offsets) in by_topic {
+        let groups = BTreeMap::from([(group.to_owned(), offsets)]);
+        count = count.saturating_add(count_unconsumed(broker, &topic, &groups).await?);
     }
     Ok(count)
 }

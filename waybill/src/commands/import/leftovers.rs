@@ -21,6 +21,7 @@ pub(super) enum Leftover {
     Retries,
     DeadLetters,
     SkippedTopics,
+    SkippedGroups,
     Transactions,
 }
 
@@ -40,6 +41,7 @@ impl Leftover {
             Self::Retries => "retries",
             Self::DeadLetters => "dead-letters",
             Self::SkippedTopics => "skipped-topics",
+            Self::SkippedGroups => "skipped-groups",
             Self::Transactions => "transactions",
         };
         let remarks = vec![reason, format!("--leave {word} accepts their loss")];

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::internal::imported::IMPORTED;
-use waybill_protocol::names::{DLQ_PREFIX, is_system_topic, validate_group, validate_topic};
+use waybill_protocol::names::{
+    DLQ_PREFIX, is_system_group, is_system_topic, validate_group, validate_topic,
+};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MESSAGE_TYPE, MessageType, UNSPECIFIED, perm};
 
@@ -28,6 +30,8 @@ pub(super) struct Plan {
     pub(super) left_out: Vec<ImportOutcome>,
     /// The topics among those that applications may have used.
     pub(super) skipped_topics: Vec<String>,
+    /// The groups among those that applications may have used.
+    pub(super) skipped_groups: Vec<String>,
 }
 
 impl Plan {
@@ -40,6 +44,7 @@ impl Plan {
             positions: found.positions,
             left_out: Vec::new(),
             skipped_topics: Vec::new(),
+            skipped_groups: Vec::new(),
         };
         for (name, config) in found.topics {
             match convert_topic(&name, config, untyped) {
@@ -56,7 +61,12 @@ impl Plan {
         for (name, config) in found.groups {
             match convert_group(&name, config) {
                 Ok(group) => plan.groups.push(group),
-                Err(reason) => plan.leave_out(EntryKind::Group, &name, reason),
+                Err(reason) => {
+                    plan.leave_out(EntryKind::Group, &name, reason);
+                    if !super::super::group::is_system(&name) && !is_system_group(&name) {
+                        plan.skipped_groups.push(name);
+                    }
+                }
             }
         }
         for acl in found.access {

@@ -177,6 +177,23 @@ fn an_import_fails_while_a_topic_that_it_skips_has_a_backlog() {
     new.admin(&[&import[..], &["--leave", "skipped-topics"]].concat()).ok();
 }
 
+#[test]
+fn an_import_fails_while_a_group_that_it_skips_has_a_backlog() {
+    let dirs = [Dir::new(), Dir::new()];
+    let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
+    let tables = r#"{"subscriptionGroupTable": {"LONG": {"groupName": "LONG"}},
+        "offsetTable": {"t@LONG": {"0": 0}}}"#;
+    let groups = file(&dirs[1], "g.json", &tables.replace("LONG", &"g".repeat(121)));
+    let import = ["import", &groups, "--from", &old.broker];
+    old.admin(&["topic", "create", "t", "--queues", "1"]).ok();
+    new.admin(&import).ok();
+    old.client(&["message", "send", "--topic", "t", "--body", "x"]).ok();
+    let failed = new.admin(&import);
+    assert_eq!(failed.code, Some(1), "{}", failed.out);
+    assert!(failed.out.contains("has 1 unfinished message"), "{}", failed.out);
+    new.admin(&[&import[..], &["--leave", "skipped-groups"]].concat()).ok();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_fails_while_a_transaction_is_open() {
     let old = BrokerRig::named("old").await;
