@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -242,3 +243,18 @@ def test_a_join_in_flight_commits_nothing_after_a_caught_wait(site: Site) -> Non
     queue.drain(raise_errors=True)
     reaches(run, "snoozed")
     assert not rows and len(site.job(run.id)["waitsFor"]) == 2
+
+
+def test_a_context_that_outlives_a_waiting_run_can_send(site: Site) -> None:
+    queue, contexts = site.queue(), []
+    echo = echo_on(site.queue("children"))
+
+    @queue.job
+    def parent(job: waybill.Job) -> None:
+        contexts.append(contextvars.copy_context())  # as a new task or timer does
+        job.gather("a", [echo.call(1)])
+
+    run = parent.send()
+    queue.drain(raise_errors=True)
+    reaches(run, "snoozed")
+    reaches(contexts[0].run(echo.send, 2), "waiting")

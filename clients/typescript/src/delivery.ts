@@ -1,6 +1,6 @@
 import type { Call, CallMaker } from "./call.js";
 import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
-import { runningJob } from "./depth.js";
+import { metWaits, runningJob } from "./depth.js";
 import { Fail, RetryAfter, Snooze, Stopped } from "./errors.js";
 import { describeError, isFinal, meaningOf } from "./failure.js";
 import { type Hook, type Starts, surround } from "./hooks.js";
@@ -146,6 +146,11 @@ export class Delivery extends Job {
     if (!this.#waits?.met) return outcome;
     if (this.#stopped) return outcomeOfStop(this.#stopped);
     return ["nack", { count: false, until: this.#waits.until }];
+  }
+
+  /** Follows the report. A timer or pool that the run has created keeps its context for good. */
+  allowSends(): void {
+    metWaits.delete(this.#message);
   }
 
   async #execute(target: JobFunction<never, unknown>): Promise<string | undefined> {

@@ -7,7 +7,7 @@ const DEPTH_MAX = 8;
 
 export const runningJob = new AsyncLocalStorage<wire.Received>();
 
-/** The wait that a job's handler has got, after which it begins nothing further. */
+/** The wait that a job's handler has got, which refuses its sends until the run is reported. */
 export const metWaits = new WeakMap<wire.Received, Error>();
 
 /** Returns the rejection of a send, if the running job has met a wait. */

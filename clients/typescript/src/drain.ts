@@ -48,6 +48,7 @@ export async function drain(
       const delivery = new Delivery(source, message);
       const outcome = await delivery.run();
       if (outcome) await settle(queue, reports, message, outcome);
+      delivery.allowSends();
       if (options.throwErrors && delivery.failure) throw delivery.failure.thrown;
       jobs.add(message.messageId);
       if (delivery.awaitsChildren) parents.add(message.messageId);

@@ -30,12 +30,13 @@ export class Waits {
   /** The number of functions that are making the calls of a join. */
   #makers = 0;
   #lull: Promise<void> | undefined;
+  #met: Error | undefined;
 
   constructor(private readonly parent: Parent) {}
 
   /** The wait that the handler has got. It may take that for an answer, since `catch` takes all. */
   get met(): Error | undefined {
-    return metWaits.get(this.parent.message);
+    return this.#met;
   }
 
   get hasOpenJoins(): boolean {
@@ -76,6 +77,7 @@ export class Waits {
     // Such a join would otherwise commit what the handler writes after it has caught the wait.
     while (this.#lists.size > 0) await Promise.allSettled(this.#lists);
     const wait = new Waiting(name);
+    this.#met = wait;
     metWaits.set(this.parent.message, wait);
     throw wait;
   }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Client, Fail, type Job, JobFailed, type JobFunction, Queue } from "waybill-queue";
@@ -77,6 +78,23 @@ describe("a join", { concurrency: 4 }, () => {
     await scene.queue.drain();
     await reaches(part.get(`${run.id}/a/0`), "waiting");
     assert.deepEqual(events.slice(0, 3), ["commit", "commit", "caught"]);
+  });
+
+  it("lets what a waiting run has left behind send after that run", async (t) => {
+    const scene = await Scene.open(t, server);
+    const part = scene.otherQueue("other").job("part", () => 1);
+    const events = new EventEmitter();
+    const sends: Promise<{ id: string }>[] = [];
+    const whole = scene.queue.job("whole", (_, job) => {
+      sends.push(once(events, "flush").then(() => part.send()));
+      return job.gather("a", [part.call()]);
+    });
+    await whole.send();
+    await scene.queue.drain();
+    events.emit("flush");
+    const [late] = await Promise.all(sends);
+    assert(late);
+    await reaches(part.get(late.id), "waiting");
   });
 
   it("runs children of children with one slot, and uses no attempt", async (t) => {

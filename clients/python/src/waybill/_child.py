@@ -101,6 +101,7 @@ class Child(Link[Begin | Stop]):
             await attempt.finish_output()
             memory_bytes = resident_bytes() if self._setup.reports_memory else 0
             self.send(Done(outcome, attempt.job._stopping, memory_bytes))
+            attempt.delivery.waits.is_reported = True
         self.hang_up()
 
     def interrupt(self) -> None:

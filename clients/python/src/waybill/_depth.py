@@ -21,7 +21,8 @@ def current() -> Fields:
     if (sender := of_job.get()) is None:
         return {}
     depth, waits = sender
-    waits.raise_if_met()
+    if not waits.is_reported:
+        waits.raise_if_met()
     return below(depth)
 
 

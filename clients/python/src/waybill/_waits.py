@@ -36,6 +36,8 @@ class Waits:
         self.makers = 0
         # From then on, the job's code may take the wait for an answer, such as a child's failure.
         self.is_met = False
+        # A task or timer that the run has created keeps its context, and may then serve others.
+        self.is_reported = False
 
     def add_unfinished(self, name: str) -> None:
         if name not in self._unfinished and len(self._unfinished) < AWAITED_MAX:

@@ -221,6 +221,7 @@ class Worker:
             elif outcome := await attempt.run(feed.registry, feed.threads):
                 await self._report(feed, attempt, outcome)
         finally:
+            attempt.delivery.waits.is_reported = True
             key = feed.session.name, attempt.delivery.message.delivery
             if self._attempts.get(key) is attempt:
                 del self._attempts[key], self._feed_of[key]

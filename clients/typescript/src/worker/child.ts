@@ -71,6 +71,7 @@ function runJobs(sources: Source[], tellsMemory: boolean): Promise<void> {
   });
   const report = (outcome: Outcome | undefined) => {
     const wasStopped = delivery?.wasStopped;
+    delivery?.allowSends();
     delivery = undefined;
     message = undefined;
     tell({

@@ -51,7 +51,10 @@ export class LocalRunner implements Runner {
     const slot = this.#slots.occupy(message.delivery ?? "", graceMs);
     return {
       run: () => delivery.run(),
-      release: () => this.#slots.free(slot),
+      release: () => {
+        delivery.allowSends();
+        this.#slots.free(slot);
+      },
       stop: (reason) => delivery.stop(reason),
     };
   }
