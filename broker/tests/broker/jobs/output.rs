@@ -9,7 +9,7 @@ use waybill_protocol::internal::output::{
 use super::*;
 use crate::transfer::Pair;
 
-fn write_request(got: &Got, from: u64, text: &str) -> Command {
+pub(crate) fn write_request(got: &Got, from: u64, text: &str) -> Command {
     command(own::WRITE_OUTPUT, &[("topic", &got.message.topic)]).with_json(&OutputWrite {
         queue_id: got.handle.queue_id.cast_unsigned(),
         offset: got.handle.offset.cast_unsigned(),

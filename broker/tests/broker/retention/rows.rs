@@ -16,6 +16,7 @@ use super::pins::set_attributes;
 use super::small_disk::Site;
 use super::*;
 use crate::jobs::model::joins::join_request;
+use crate::jobs::output::write_request;
 use crate::jobs::{checkpoint, command, reports};
 use crate::support::Got;
 use crate::{remoting, schedules, transactions};
@@ -27,6 +28,10 @@ pub(super) enum Work {
     Results,
     Failures,
     Cancellations,
+    /// Running jobs that have written text.
+    Output,
+    /// Members of a group, each with a filter of its own.
+    Filters,
     Transactions,
     LiteTopics,
     /// Remoting consumers, each with a queue lock.
@@ -44,11 +49,13 @@ pub(super) enum Work {
     Peers,
 }
 
-pub(super) const ALL_WORK: [Work; 13] = [
+pub(super) const ALL_WORK: [Work; 15] = [
     Work::Checkpoints,
     Work::Results,
     Work::Failures,
     Work::Cancellations,
+    Work::Output,
+    Work::Filters,
     Work::Transactions,
     Work::LiteTopics,
     Work::Members,
@@ -155,6 +162,18 @@ impl Site {
                 self.burst("t", count / 2, &LATER).await;
                 self.burst("t", count / 2, &[]).await;
                 cancel_all(rig).await;
+            }
+            Work::Output => {
+                for job in self.start_jobs(count).await {
+                    self.call_send(write_request(&job, 0, &"o".repeat(2_000))).await;
+                }
+            }
+            Work::Filters => {
+                for number in 0..count {
+                    let mut pop = rig.pop_command("rated", "rated", 1, HOUR);
+                    pop.exp = Some(format!("tag-{number}").as_str().into());
+                    rig.pop_raw(pop).await;
+                }
             }
             Work::Transactions => {
                 for number in 0..count {
