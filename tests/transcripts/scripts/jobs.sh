@@ -2,7 +2,7 @@
 serve 7001 waybill standalone
 waybill topic create words --queues 1
 waybill group create shouters --results on --slots 1 --expire-after 2h
-waybill group create slow --max-rate 30/m --paused
+waybill group create slow --max-rate 30/m --paused --topics words
 command waybill group list
 http topics/words/messages '{"keys": ["web"], "body": "world", "properties": {"WAYBILL_CHECKPOINT": "7"}}'
 http topics/words/groups/shouters/receive '{}' | tee received
