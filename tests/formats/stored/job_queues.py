@@ -57,6 +57,8 @@ def check_settings(server, _given):
     for name, wanted in SETTINGS.items():
         found = Queue(server, name).call("GET", f"queues/{quote(name)}")["settings"]
         same(f"settings of {name}", {key: found.get(key, False) for key in wanted}, wanted)
+    server.command("queue", "update", "usual", "--keep-failed", "default")
+    assert "keepFailedMs" not in Queue(server, "usual").describe()["settings"]
     resting, narrow = Queue(server, "resting"), Queue(server, "narrow")
     same(
         "a paused queue",
