@@ -77,7 +77,7 @@ def test_the_cache_completes_a_log_that_lacks_its_last_records(database, folder)
 def test_a_backup_is_restored_to_a_volume(database, folder):
     source = f"{database.url}?prefix=backups"
     words = ["backup", "restore", "latest", "--from", source, "--store", folder / "restored"]
-    waybill(*words, PGPASSWORD=database.cluster.password)
+    waybill(*words, "--bucket-credentials", database.password)
     verify(folder / "restored", told(folder, "ahead"), database.contents("ahead"))
 
 
